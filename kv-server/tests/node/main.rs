@@ -40,5 +40,6 @@ mod snapshot;
 mod sockets;
 mod stalls;
 mod starting;
+mod switches;
 mod tenants;
 mod watchers;

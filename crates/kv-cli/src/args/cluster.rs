@@ -45,6 +45,16 @@ pub(crate) enum Members {
         #[arg(value_parser = member)]
         id: Member,
     },
+    /// Make the standbys the voters, and the voters standbys, without interrupting service. Fails while a new voter is down or
+    /// lagging.
+    Switch {
+        /// Ids or names of the new voters, which makes the command safe to repeat [default: all learners, after confirmation].
+        #[arg(value_name = "NODE", value_parser = member, value_delimiter = ',')]
+        voters: Vec<Member>,
+        /// Wait up to this long for them to catch up.
+        #[arg(long, value_name = "TIME", value_parser = duration)]
+        wait: Option<Duration>,
+    },
     /// Remove a node permanently: it stops, and its id is never reused. Fails if the remaining nodes would
     /// have no quorum.
     Remove {

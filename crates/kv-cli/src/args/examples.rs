@@ -242,6 +242,10 @@ kvctl members promote 4 --wait 1m
 # Take the vote from node 4
 kvctl members demote 4
 
+[members switch]
+# Make nodes 1, 2 and 3 the voters, and all others standbys
+kvctl members switch 1 2 3 --wait 1m
+
 [members remove]
 # Remove node 5 for good
 kvctl members remove 5

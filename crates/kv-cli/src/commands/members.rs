@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use futures::future::try_join_all;
 use kv_client_core::{Client, Effect, Error, ErrorKind, NewMember, join_command};
 use kv_jsonl::Object;
 use kv_net::tls::host_of;
@@ -10,6 +11,7 @@ use kv_types::{MemberStatus, reported_settings::TLS_REQUIRED};
 
 use super::{client, reported, shrink::shrink};
 use crate::args::{Addresses, Format, Global, Member, Members};
+use crate::ask;
 use crate::failure::Failure;
 use crate::output::{Output, escape, narrate};
 use crate::progress::{Progress, waiting};
@@ -27,6 +29,7 @@ pub(crate) async fn members(global: &Global, args: Members) -> Result<(), Failur
         Members::Promote { .. }
         | Members::Replace { .. }
         | Members::Demote { .. }
+        | Members::Switch { .. }
         | Members::Remove { .. }
         | Members::Move { .. } => cluster.member_names().await,
     };
@@ -50,6 +53,11 @@ pub(crate) async fn members(global: &Global, args: Members) -> Result<(), Failur
             retry_while_refused(wait, async || cluster.replace(id, by).await).await
         }
         Members::Demote { id } => cluster.demote(find(&kv, id, &names).await?).await,
+        Members::Switch { voters, wait } => {
+            let named = try_join_all(voters.into_iter().map(|it| find(&kv, it, &names))).await?;
+            let voters = confirm_voters(global, &kv, BTreeSet::from_iter(named)).await?;
+            retry_while_refused(wait, async || cluster.switch(&voters).await).await
+        }
         Members::Remove { id } => cluster.remove(find(&kv, id, &names).await?).await,
         Members::Shrink { from, to } => return shrink(&cluster, &from, &to).await,
         Members::Move { id, addresses } => {
@@ -78,6 +86,31 @@ async fn find(kv: &Client, member: Member, names: &BTreeMap<u64, String>) -> Res
         format!("{problem} the name {}", escape(name.as_bytes())),
         "kvctl members list",
     ))
+}
+
+/// Returns the new voters of a switch. Asks first if they are not `named`, or fewer than the current ones.
+async fn confirm_voters(
+    global: &Global,
+    kv: &Client,
+    named: BTreeSet<u64>,
+) -> Result<Vec<u64>, Failure> {
+    let members = kv.cluster().members().await.map_err(Failure::Read)?.members;
+    let ids = |voter| Vec::from_iter(members.iter().filter(|it| it.voter == voter).map(|it| it.id));
+    let (old, needs_confirmation) = (ids(true), named.len() < ids(true).len());
+    let new = if named.is_empty() { ids(false) } else { Vec::from_iter(named) };
+    if new.is_empty() {
+        return Err(Failure::refused(
+            "the cluster has no standby",
+            "add some, as in docs/sites.md, or name the new voters",
+        ));
+    }
+    if needs_confirmation && !global.yes {
+        let list = |ids: &[u64]| Vec::from_iter(ids.iter().map(u64::to_string)).join(", ");
+        let what = format!("replace the voters {} with {}", list(&old), list(&new));
+        ask::ensure_interactive(&what)?;
+        ask::confirm(&format!("{what}?"), "nothing was changed").await?;
+    }
+    Ok(new)
 }
 
 /// Retries `change` for up to `wait` while it is refused or its outcome is unknown.

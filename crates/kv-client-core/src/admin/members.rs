@@ -252,7 +252,7 @@ impl Cluster {
         newest.leader.filter(|_leader| newest.term >= term)
     }
 
-    async fn change(&self, changes: Vec<MemberChange>) -> Result<Members> {
+    pub(super) async fn change(&self, changes: Vec<MemberChange>) -> Result<Members> {
         match self.administer(AdminRequest::ChangeMembers { changes }).await? {
             AdminResponse::Members { revision, members } => Ok(Members { revision, members }),
             other => Err(unexpected_admin_response(other)),

@@ -10,4 +10,5 @@ pub(crate) mod limits;
 pub(crate) mod members;
 mod space;
 pub(crate) mod survey;
+mod switch;
 pub(crate) mod upgrade;

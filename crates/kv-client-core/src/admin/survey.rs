@@ -134,7 +134,7 @@ pub(crate) async fn fetch_status(
 }
 
 /// Inspects `node` through `endpoint`, whose own status is `via`.
-async fn relay(
+pub(super) async fn relay(
     background: &Background,
     endpoint: Arc<Endpoint>,
     via: NodeStatus,
