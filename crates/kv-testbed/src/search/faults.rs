@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{OptionFuture, join_all};
 use kv_runtime::simulation::BLOCKING_POOL;
 use lsm_store::vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, OpSet};
 use tokio::time::{Instant, advance, sleep};
 
 use super::{
     plan::Disturbance,
+    sites,
     world::{Phase, Restart, World, random, up_to},
 };
 use crate::{cluster::until, network::CLIENTS};
@@ -26,11 +27,17 @@ pub(super) async fn inflict(world: &World<'_>) {
     let end = Instant::now() + world.plan.round_time;
     match world.plan.disturbance {
         Disturbance::None => sleep(world.plan.round_time).await,
+        Disturbance::Maintenance if world.plan.has_sites => {
+            repeat(end, async || sites::switch(world).await).await
+        }
         Disturbance::Maintenance => repeat(end, async || maintain(world).await).await,
         Disturbance::Faults => {
+            let switches =
+                world.plan.has_sites.then(|| repeat(end, async || sites::switch(world).await));
             tokio::join!(
                 repeat(end, async || strike_node(world).await),
-                repeat(end, async || strike_network(world).await)
+                repeat(end, async || strike_network(world).await),
+                OptionFuture::from(switches)
             );
         }
     }
@@ -46,7 +53,7 @@ async fn repeat(end: Instant, event: impl AsyncFn()) {
     }
 }
 
-fn announce(world: &World<'_>, event: &'static str, node: u64) {
+pub(super) fn announce(world: &World<'_>, event: &'static str, node: u64) {
     tracing::info!(node, "EVENT: {event}");
     world.count(event);
 }
@@ -132,7 +139,9 @@ async fn strike_node(world: &World<'_>) {
         }
         10 if world.plan.nodes > 1 => damage_table(world).await,
         // Over full links, a learner never makes up for what it has missed.
-        11 if world.plan.nodes > 1 && world.plan.bulk_writers == 0 => demote(world, id).await,
+        11 if world.plan.nodes > 1 && world.plan.bulk_writers == 0 && !world.plan.has_sites => {
+            demote(world, id).await
+        }
         _ => {
             announce(world, "leadership transfers", id);
             // A partition may prevent it.

@@ -13,6 +13,7 @@
 //! | a forbidden request is denied, and only a faulty one is rejected | `permissions`, `rejections` |
 //! | a tenant that floods, scans, leaks connections or stops reading disturbs no other | `tenant` |
 //! | a call that is dropped or not polled holds up no other, and an awaited watch has started | `careless` |
+//! | a switch happens completely or not at all, and like a preferred leader fails no request | `sites` |
 //! | an unused token expires | `tokens` |
 //! | no request fails without a fault, and no election occurs without an event | `world` |
 //! | each node serves again, all converge, and leases, memory, connections, tasks and the usage of limits return to their starting values | `accounts` |
@@ -29,6 +30,7 @@ mod locks;
 mod permissions;
 mod plan;
 mod rejections;
+mod sites;
 mod tenant;
 mod tokens;
 mod traffic;
@@ -79,6 +81,9 @@ pub fn run(seed: u64) -> Report {
 async fn explore(cluster: &Cluster, plan: Plan) -> Report {
     let tasks = cluster.ids().into_iter().map(|id| cluster.process(id).tasks()).max();
     let world = &World::prepare(cluster, plan).await;
+    if plan.has_sites {
+        sites::prepare(world).await;
+    }
     // They outlive the rounds, so that their sessions and tokens age.
     let mut callers = Vec::from_iter((0..plan.callers).map(|id| traffic::Caller::new(world, id)));
     for round in 0..plan.rounds {
@@ -93,6 +98,9 @@ async fn explore(cluster: &Cluster, plan: Plan) -> Report {
     linearizability::check(&world.history.borrow())
         .unwrap_or_else(|violation| panic!("{violation}"));
     accounts::check(world, tasks.expect("there is a node")).await;
+    if plan.has_sites {
+        sites::check(world).await;
+    }
     if plan.disturbance == Disturbance::None && plan.rounds == 1 {
         let log: String = cluster.ids().into_iter().map(|id| cluster.log(id)).collect();
         let error = log.lines().find(|line| line.starts_with("ERROR"));
@@ -102,7 +110,7 @@ async fn explore(cluster: &Cluster, plan: Plan) -> Report {
 }
 
 async fn run_round(world: &World<'_>, round: u32, callers: &mut [traffic::Caller]) {
-    let (plan, term) = (world.plan, world.term());
+    let (plan, elections) = (world.plan, world.elections());
     world.phase.send_replace(Phase::Busy);
     let mut writers =
         vec![faults::inflict(world).boxed_local(), traffic::compact(world).boxed_local()];
@@ -123,7 +131,7 @@ async fn run_round(world: &World<'_>, round: u32, callers: &mut [traffic::Caller
         tokio::join!(watching, scheduled(listings::list(world)), writing);
     listings.iter().for_each(|listing| world.ledger().check_listing(listing));
     observed.iter().flatten().for_each(|watch| world.ledger().check(watch));
-    world.check_term(term);
+    world.check_elections(elections);
 }
 
 async fn run_all<F: Future>(actors: impl IntoIterator<Item = F>) -> Vec<F::Output> {

@@ -12,7 +12,7 @@ use crate::{cluster::Setup, network::Links};
 pub(super) enum Disturbance {
     /// Only load. No request may fail, and no election may occur.
     None,
-    /// Followers restart gracefully, or pause briefly. No request that a node has accepted may fail.
+    /// Followers restart gracefully, or pause briefly; with two sites, those switch instead. No request that a node has accepted may fail.
     Maintenance,
     /// Anything short of losing durable data. Requests may fail.
     Faults,
@@ -22,6 +22,8 @@ pub(super) enum Disturbance {
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     pub(super) nodes: u64,
+    /// Whether half of the nodes are standbys, and switches and priorities are among the events.
+    pub(super) has_sites: bool,
     pub(super) disturbance: Disturbance,
     pub(super) links: Links,
     pub(super) sync_time: Duration,
@@ -84,8 +86,9 @@ impl Plan {
         let rounds = if random.chance(120) { 3 } else { 1 };
         let burst_max = *random.pick(&[1, 4, 12]);
         let has_users = random.chance(400);
-        Self {
+        let plan = Self {
             nodes,
+            has_sites: false,
             disturbance,
             links: Links {
                 latency: ms(*random.pick(&[0, 1, 1, 10])),
@@ -123,7 +126,12 @@ impl Plan {
                 history_revisions: *random.pick(&[50, 10_000]),
                 lease_reads: random.chance(200),
             },
+        };
+        // Over full links, a standby never catches up.
+        if disturbance == Disturbance::None || is_saturated || !random.chance(300) {
+            return plan;
         }
+        Self { has_sites: true, nodes: *random.pick(&[4, 6]), ..plan }
     }
 
     /// Returns whether nothing delays a request: neither an event nor a full link.

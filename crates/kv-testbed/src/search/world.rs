@@ -191,18 +191,18 @@ impl<'a> World<'a> {
             .any(|it| it.node == node && it.began <= until && it.ended.is_none_or(|at| at >= since))
     }
 
-    /// Returns the highest term of any node.
-    pub(super) fn term(&self) -> Option<u64> {
-        self.cluster
-            .ids()
-            .into_iter()
-            .map(|id| self.cluster.parts(id).consensus.role().term.0)
-            .max()
+    /// Returns a number that rises with every election, except for the transfers that two sites call for.
+    pub(super) fn elections(&self) -> u64 {
+        let nodes = self.cluster.ids().into_iter().map(|id| self.cluster.parts(id));
+        match self.plan.has_sites {
+            true => nodes.map(|node| node.telemetry.metrics.unplanned_elections.get()).sum(),
+            false => nodes.map(|node| node.consensus.role().term.0).max().unwrap_or(0),
+        }
     }
 
-    pub(super) fn check_term(&self, before: Option<u64>) {
+    pub(super) fn check_elections(&self, before: u64) {
         if self.plan.disturbance != Disturbance::Faults {
-            assert_eq!(self.term(), before, "a healthy leader was replaced");
+            assert_eq!(self.elections(), before, "a healthy leader was replaced");
         }
     }
 
