@@ -98,7 +98,7 @@ use_with_etcdctl() {
     done
 }
 
-for number in 1 2 3 4 9; do
+for number in 1 2 3 4 5 6 9; do
     ip address add "10.0.0.$number/32" dev lo
     ip address add "10.0.1.$number/32" dev lo
     machine=$MACHINES/10.0.0.$number

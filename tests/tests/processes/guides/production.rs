@@ -69,6 +69,7 @@ scenarios! {
     expired_certificates after "Set up",
     certificates after "Set up",
     changes_of_machines after "Set up",
+    two_sites after "Set up",
     erasure after "Set up",
     upgrade,
     enabling_tls,
