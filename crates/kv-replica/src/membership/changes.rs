@@ -194,6 +194,7 @@ pub fn plan_with_attributes(
                 if !membership.learners().contains(&id) {
                     plan.change.0.push(NodeChange::Demote(id));
                 }
+                plan.cancel_promotion(membership, id);
             }
             MemberChange::Remove { id } => {
                 let id = node_id(*id)?;

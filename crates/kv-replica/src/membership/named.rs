@@ -116,6 +116,18 @@ impl Plan {
         Ok(())
     }
 
+    /// Keeps a learner that was to be promoted automatically without a vote.
+    pub(crate) fn cancel_promotion(&mut self, membership: &Membership, id: NodeId) {
+        if let Some(attributes) =
+            membership.attributes().get(&id).filter(|it| it.promote_when_ready)
+            && let Some(info) = membership.nodes().get(&id).cloned()
+        {
+            self.change.0.push(NodeChange::SetInfo { id, info });
+            self.attributes
+                .push((id, Attributes { promote_when_ready: false, ..attributes.clone() }));
+        }
+    }
+
     /// Checks that the members in `moved` end up at different peer addresses.
     pub(crate) fn check_distinct(
         &self,
@@ -252,6 +264,13 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn demotion_cancels_a_pending_promotion() {
+        let joining = apply(&alone(), &[add("http://b:1", true)]).unwrap();
+        let demoted = apply(&joining, &[MemberChange::Demote { id: 2 }]).unwrap();
+        assert_eq!(demoted, apply(&alone(), &[add("http://b:1", false)]).unwrap());
     }
 
     #[test]
