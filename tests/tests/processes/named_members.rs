@@ -189,6 +189,18 @@ async fn clone_with_a_valid_certificate_stays_out() {
     assert_has_data(&cluster, N3);
 }
 
+#[tokio::test]
+async fn clone_of_an_older_directory_stays_out_without_a_token() {
+    let mut cluster = named(3).await;
+    [N1, N2, N3].into_iter().for_each(|id| cluster.start_with(id, "--cluster-token production"));
+    cluster.wait_for_voters(N1, &[N1, N2, N3]);
+    cluster.kill(N3);
+    fs::remove_file(cluster.directory(N3).join("TOKEN")).unwrap();
+    cluster.move_to(N3, 9);
+    cluster.start(N3);
+    cluster.wait_for_log(N3, "may be a clone of a member");
+}
+
 /// The older peers cannot confirm the token.
 #[tokio::test]
 #[ignore = "needs release 0.6.0"]

@@ -69,10 +69,11 @@ pub(crate) fn examine(local: &LocalNode, registered: &[String], is_new: bool) {
     let recorded = Origin::read(local).ok().flatten().filter(|_| !is_new);
     let has_changed = match &recorded {
         Some(it) => it.token_digest != current.token_digest && it.address != current.address,
-        // An earlier release has written the directory, so the token may have changed, if there is one.
+        // An earlier release has written the directory, so the token may have changed. Only a member that an operator
+        // has added can do without the token of its peers.
         None => {
             let has_moved = !registered.is_empty() && !registered.contains(&current.address);
-            !is_new && has_moved && !local.members.token.is_empty()
+            !is_new && has_moved && (local.members.is_auto() || !local.members.token.is_empty())
         }
     };
     if has_changed {
@@ -113,8 +114,9 @@ impl fmt::Debug for TokenGuard {
 }
 
 impl TokenGuard {
-    /// Asks anonymously, since a handshake with this node's ids would already have an effect.
-    async fn check(&self, address: &str, peer: Option<NodeId>) -> io::Result<()> {
+    /// Asks anonymously, since a handshake with this node's ids would already have an effect. Returns whether a member has
+    /// responded.
+    async fn check(&self, address: &str, peer: Option<NodeId>) -> io::Result<bool> {
         let mut io = self.connector.connect_to(address, peer).await?;
         let ours = Hello { purpose: Purpose::Discovery, ..Hello::of_client(None) };
         handshake::dial(&mut io, &ours).await.map_err(io::Error::other)?;
@@ -128,12 +130,12 @@ impl TokenGuard {
                 "it has another cluster token, and this node has a new address, so it may be a clone of a member; if it has only \
                  moved, give it the token of its peers",
             )),
+            // It may yet join the original.
+            Reply::Vacant { .. } => Ok(false),
             // Releases before 0.7.0 reply with their view.
-            Reply::HasToken(true)
-            | Reply::Vacant { .. }
-            | Reply::Member(_)
-            | Reply::Admitted(_)
-            | Reply::Committed(_) => Ok(()),
+            Reply::HasToken(true) | Reply::Member(_) | Reply::Admitted(_) | Reply::Committed(_) => {
+                Ok(true)
+            }
         }
     }
 }
@@ -150,11 +152,11 @@ impl Connector for TokenGuard {
     ) -> BoxFuture<'static, io::Result<Io>> {
         let (this, address) = (self.clone(), address.to_owned());
         Box::pin(async move {
-            if may_be_clone(&this.local) {
-                this.check(&address, peer).await?;
-                if let Some(witnesses) = &mut *this.local.token_witnesses.lock() {
-                    witnesses.insert(address.clone());
-                }
+            if may_be_clone(&this.local)
+                && this.check(&address, peer).await?
+                && let Some(witnesses) = &mut *this.local.token_witnesses.lock()
+            {
+                witnesses.insert(address.clone());
             }
             this.connector.connect_to(&address, peer).await
         })
