@@ -148,6 +148,8 @@ async fn interrupted_restore_leaves_no_key_readable() {
     let mut cluster = protected().await;
     let before = shell(&cluster, LIST_ACCESS, 0);
     shell(&cluster, &format!("{PUT_PADDING}; admin snapshot save all.zst"), 0);
+    shell(&cluster, "admin put later 1; admin snapshot save later.zst", 0);
+    shell(&cluster, "admin auth disable; admin snapshot save open.zst", 0);
     wipe(&mut cluster, &["--limits-transaction", "8KiB"]).await;
     let restore = "kvctl snapshot restore all.zst";
     shell(&cluster, "admin upgrade finish", 0);
@@ -160,6 +162,8 @@ async fn interrupted_restore_leaves_no_key_readable() {
     shell(&cluster, log_in, 4);
     let skipping = shell(&cluster, "admin snapshot restore all.zst --skip-users", 4);
     assert_contains(&skipping, "its temporary user");
+    assert_contains(&shell(&cluster, "admin snapshot restore open.zst", 4), "its temporary user");
+    assert_contains(&shell(&cluster, "kvctl snapshot restore later.zst", 4), "has locked this");
 
     cluster.stop(node(1));
     cluster.set_extra_arguments(&[]);

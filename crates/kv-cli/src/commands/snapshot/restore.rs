@@ -70,8 +70,10 @@ pub(super) async fn restore(
     let (kv, resumed) = Guard::connect(guard.as_ref(), global, patience).await?;
     let global = resumed.as_ref().unwrap_or(global);
     reach_first_level(&kv).await;
-    let access = if skip_users {
+    if guard.is_none() {
         refuse_to_strand_user(&kv).await?;
+    }
+    let access = if skip_users {
         warn_if_exposed(&kv, &head.access).await?;
         AccessRestore::plan_revocations(global, &kv, &head.access).await
     } else {

@@ -35,9 +35,14 @@ impl Guard {
         let kv = patient_client(global, patience)?;
         if let Some(guard) = guard
             && kv.get(RESTORE_MARKER).await.is_err_and(|error| error.kind() == ErrorKind::Denied)
-            && let Ok(own) = guard.log_in(global).await
         {
-            return Ok((patient_client(&own, patience)?, Some(own)));
+            match guard.log_in(global).await {
+                Ok(own) => return Ok((patient_client(&own, patience)?, Some(own))),
+                Err(_) if global.credentials.is_none() => narrate(
+                    "if an interrupted restore has locked this cluster, repeat it with the same file or revision, or use an admin socket",
+                ),
+                Err(_) => {}
+            }
         }
         Ok((kv, None))
     }
