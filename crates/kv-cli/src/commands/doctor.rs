@@ -344,7 +344,10 @@ fn examine_progress(status: &ClusterStatus, report: &NodeReport, index: u64) -> 
     } else if rules.keeps_up(id, index) {
         // Beside an odd number of voters, it would add no fault tolerance, so it is probably a read replica.
         let voters = status.voters().count();
-        let is_needed = voters.is_multiple_of(2) || voters == 1 && status.nodes.len() >= 3;
+        // Several of them are probably the standbys of another site, where a vote would slow down writes.
+        let learners = status.nodes.iter().filter(|it| it.voter == Some(false)).count();
+        let is_needed =
+            voters.is_multiple_of(2) && learners == 1 || voters == 1 && status.nodes.len() >= 3;
         let what = format!("node {id} has no vote, though it keeps up");
         is_needed.then(|| Finding::advice(what, format!("kvctl members promote {id} --wait 60s")))
     } else {
