@@ -206,6 +206,7 @@ const ARROWS: [(&str, &[&str]); 34] = [
             "kv-runtime",
             "kv-server",
             "kv-sim",
+            "kv-state",
             "kv-types",
             "lsm-store",
             "raft-core",

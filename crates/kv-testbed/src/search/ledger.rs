@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kv_server::state_machine::StateReader;
+use kv_state::{DATA, StateReader};
 use kv_types::{Change, Consistency, GetRequest, KeyRange, KeyValue, Response};
 
 /// The prefix of the workload's keys.
@@ -103,7 +103,9 @@ impl Ledger {
     /// Adds the next revisions, as far as this node can read them.
     pub(super) fn extend(&mut self, state: &StateReader) {
         let applied = state.applied();
-        self.compacted = self.compacted.max(applied.oldest_revision);
+        // After a power loss, only the engine may know of the last compaction, until that is applied again.
+        self.compacted =
+            self.compacted.max(applied.oldest_revision).max(state.engine().floor(DATA).0);
         for revision in self.revision + 1..=applied.revision {
             let read = |key: Bytes| {
                 let request = GetRequest {
