@@ -3,6 +3,7 @@
 use kv_types::{Incarnation, IncarnationOrigin};
 
 use super::{Observation, Recorder, Stop};
+use crate::error::BackupError;
 use crate::snapshot::{SavedAccess, written_at};
 
 /// The cluster that a backup continues into.
@@ -13,6 +14,19 @@ pub(super) struct Handover {
 }
 
 impl Recorder<'_> {
+    /// Fails after a takeover, so that the next attempt hands over. The held history would hide the jump of the revisions.
+    pub(super) async fn check_no_takeover(&self) -> Result<(), BackupError> {
+        match self.kv.backups().await.map_err(BackupError::Read)?.and_then(|it| it.incarnation) {
+            Some(it)
+                if it.origin == IncarnationOrigin::Recovery
+                    && Some(it.id) != self.tail.incarnation =>
+            {
+                Err(BackupError::refused("there has been a takeover", "run the command again"))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// Saves what the cluster still has of the earlier incarnation, and ends the chain. Does nothing unless that is due.
     pub(super) async fn hand_over(&mut self) -> Result<(), Stop> {
         let Some(Handover { cluster_id, incarnation }) = self.handover.take() else {

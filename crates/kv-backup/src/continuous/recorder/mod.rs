@@ -413,6 +413,7 @@ impl<'a> Recorder<'a> {
             // An import may have begun since. There is nothing to protect from it.
             self.tail.incarnation = self.incarnation().await?;
         }
+        self.check_no_takeover().await?;
         loop {
             let changes = match self.is_linked {
                 true => self.next_changes(seen.revision).await?,

@@ -156,7 +156,10 @@ impl<'a> Recorder<'a> {
                 None => incarnation
                     .is_none_or(|it| it.origin == IncarnationOrigin::Import || it.base <= saved),
             };
-        let is_wanted = incarnation.is_some() && self.options.incarnation == id;
+        // Of all recoveries, only a takeover keeps the cluster id, and the operator has confirmed that it replaces its parent.
+        let is_takeover = is_same_cluster
+            && incarnation.is_some_and(|it| it.origin == IncarnationOrigin::Recovery);
+        let is_wanted = is_takeover || incarnation.is_some() && self.options.incarnation == id;
         // Only a later incarnation can follow, since revisions must not repeat within a backup.
         let successor =
             incarnation.filter(|_| current > saved && !(is_same_cluster && is_same_incarnation));
