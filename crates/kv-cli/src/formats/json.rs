@@ -18,7 +18,7 @@ use kv_jsonl::{
 use serde_json::Value;
 
 use super::scanner::Scanner;
-use super::sink::{Entry, Invalid, Place, Sink, Stop};
+use super::sink::{Entry, Invalid, Item, Place, Sink, Stop};
 
 /// The fields that hold an entry's key and value.
 pub(super) const ENTRY_FIELDS: [&str; 4] = ["key", "key_base64", "value", "value_base64"];
@@ -130,6 +130,14 @@ fn entry(text: &[u8], place: Place, dialect: Dialect, sink: &mut Sink<'_>) -> Re
         }
         Err(reason) => return sink.entry(place, Err(reason.into())),
     };
+    if matches!(dialect, Dialect::Own { .. })
+        && let Some(entry) = deletion(&mut fields)
+    {
+        return match entry {
+            Ok(entry) if !entry.key.is_empty() => sink.item(Item::Deletion(place, entry)),
+            invalid => sink.entry(place, invalid),
+        };
+    }
     let entry = match dialect {
         Dialect::Own { json_values } => own(&mut fields, text, json_values),
         Dialect::Consul => consul(&mut fields),
@@ -153,6 +161,15 @@ fn entry(text: &[u8], place: Place, dialect: Dialect, sink: &mut Sink<'_>) -> Re
         }
     }
     sink.entry(place, entry)
+}
+
+/// Reads a line with `"deleted":true` in place of a value, as `members lost-writes` prints it.
+fn deletion(fields: &mut Fields) -> Option<Result<Entry, Invalid>> {
+    let has_value = fields.has("value") || fields.has("value_base64");
+    (fields.get("deleted") == Some(&Value::Bool(true)) && !has_value).then(|| {
+        let (key, lease) = (fields.required("key", Fields::bytes)?, fields.number("lease")?);
+        Ok(Entry { key, value: Bytes::new(), leased: lease > Some(0) })
+    })
 }
 
 fn own(fields: &mut Fields, text: &[u8], json_values: bool) -> Result<Entry, Invalid> {

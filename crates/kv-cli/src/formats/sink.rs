@@ -67,6 +67,8 @@ impl From<String> for Invalid {
 #[derive(Debug)]
 pub(crate) enum Item {
     Entry(Place, Entry),
+    /// A key to delete. The value is empty.
+    Deletion(Place, Entry),
     /// An invalid entry. Reading can continue after it.
     Invalid {
         place: Place,

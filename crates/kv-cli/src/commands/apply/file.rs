@@ -99,6 +99,9 @@ fn read(path: &Path, options: &Reading) -> Result<(Entries, Vec<Bytes>), Stop> {
                     return stop(place, reason, "split the file, or use `kvctl import`");
                 }
             }
+            Item::Deletion(place, _) => {
+                return stop(place, "it deletes a key".to_owned(), "use `kvctl import`");
+            }
             Item::Invalid { place, reason, fix } => return stop(place, reason, fix),
             Item::Warning(place, text) => {
                 narrate(&format!("warning: {} {place}: {text}", lines::name(path)));

@@ -1,4 +1,4 @@
-//! `import --dry-run`: shows the keys that an import would create or change.
+//! `import --dry-run`: shows the keys that an import would create, change or delete.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -23,6 +23,7 @@ const BATCH_KEYS: usize = 1_000_000;
 struct Totals {
     created: u64,
     updated: u64,
+    deleted: u64,
     unchanged: u64,
 }
 
@@ -38,7 +39,7 @@ impl Run {
         let (mut batch, mut bytes, mut totals) = (BTreeMap::new(), 0, Totals::default());
         while let Some(message) = lines.recv().await {
             let Some(line) = self.receive(message)? else { continue };
-            bytes += line.key.len() + line.value.len();
+            bytes += line.key.len() + line.value.as_ref().map_or(0, Bytes::len);
             batch.insert(line.key, line.value);
             if batch.len() == BATCH_KEYS || bytes >= BYTES_AHEAD as usize {
                 self.compare(mem::take(&mut batch), &mut preview, &mut totals).await?;
@@ -48,8 +49,8 @@ impl Run {
         self.compare(batch, &mut preview, &mut totals).await?;
         preview.finish()?;
 
-        let Totals { created, updated, unchanged } = totals;
-        let differs = created + updated > 0;
+        let Totals { created, updated, deleted, unchanged } = totals;
+        let differs = created + updated + deleted > 0;
         if output.format() == Format::Json {
             let summary = Object::new()
                 .with("type", if differs { "planned" } else { "unchanged" })
@@ -58,12 +59,14 @@ impl Run {
                 .with("unchanged", unchanged)
                 .with("skipped", self.counts.skipped)
                 .with("leased", self.counts.leased);
+            let summary = if deleted > 0 { summary.with("deleted", deleted) } else { summary };
             output.line(&summary.to_line())?;
             output.flush()?;
         } else {
-            let keys = counted(created + updated + unchanged, "key");
+            let keys = counted(created + updated + deleted + unchanged, "key");
+            let deleted = if deleted > 0 { format!("{deleted} deleted, ") } else { String::new() };
             narrate(&format!(
-                "would import {keys} ({created} new, {updated} updated, {unchanged} unchanged)"
+                "would import {keys} ({created} new, {updated} updated, {deleted}{unchanged} unchanged)"
             ));
             report_leased(self.counts.leased);
         }
@@ -72,7 +75,7 @@ impl Run {
 
     async fn compare(
         &self,
-        batch: BTreeMap<Bytes, Bytes>,
+        batch: BTreeMap<Bytes, Option<Bytes>>,
         preview: &mut Preview<'_>,
         totals: &mut Totals,
     ) -> Result<(), Failure> {
@@ -81,9 +84,14 @@ impl Run {
         });
         let mut reads = stream::iter(reads).buffered(self.concurrency);
         while let Some((key, value, current)) = reads.try_next().await.map_err(Failure::Read)? {
-            match current {
-                Some(current) if current.value == value => totals.unchanged += 1,
-                Some(current) => {
+            match (current, value) {
+                (None, None) => totals.unchanged += 1,
+                (Some(current), Some(value)) if current.value == value => totals.unchanged += 1,
+                (Some(current), None) => {
+                    totals.deleted += 1;
+                    preview.push("delete", &key, Some(&current), None)?;
+                }
+                (Some(current), Some(value)) => {
                     totals.updated += 1;
                     preview.push(
                         "update",
@@ -92,7 +100,7 @@ impl Run {
                         Some((&value[..], current.lease)),
                     )?;
                 }
-                None => {
+                (None, Some(value)) => {
                     totals.created += 1;
                     preview.push("create", &key, None, Some((&value[..], 0)))?;
                 }

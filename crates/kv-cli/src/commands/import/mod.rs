@@ -53,7 +53,8 @@ const BYTES_AHEAD: u32 = 64 << 20;
 struct Line {
     place: Place,
     key: Bytes,
-    value: Bytes,
+    /// `None` deletes the key.
+    value: Option<Bytes>,
     /// Its share of [`BYTES_AHEAD`].
     _permit: OwnedSemaphorePermit,
 }
@@ -178,18 +179,19 @@ type Completed = (Line, Result<(), Error>);
 
 fn store(kv: Client, line: Line) -> BoxFuture<'static, Completed> {
     Box::pin(async move {
-        let result = put(&kv, &line).await;
+        let result = write(&kv, &line).await;
         (line, result)
     })
 }
 
-async fn put(kv: &Client, line: &Line) -> Result<(), Error> {
-    let written = kv.put(&line.key, &line.value).previous().await?;
+async fn write(kv: &Client, line: &Line) -> Result<(), Error> {
+    let Some(value) = &line.value else { return kv.delete(&line.key).await.map(drop) };
+    let written = kv.put(&line.key, value).previous().await?;
     let Some(lease) = written.previous.map(|before| before.lease).filter(|lease| *lease > 0) else {
         return Ok(());
     };
     // The key has a lease in this cluster, and keeps it.
-    let again = kv.put(&line.key, &line.value).lease_id(lease).if_revision(written.revision).await;
+    let again = kv.put(&line.key, value).lease_id(lease).if_revision(written.revision).await;
     match again {
         Err(error) if error.kind() == ErrorKind::LeaseNotFound => {
             kv.delete(&line.key).if_revision(written.revision).await.map(drop)
@@ -322,11 +324,15 @@ fn read(
     let send = |message| sender.blocking_send(message).map_err(|_closed| Stop::Cancelled);
     let mut to_warn_of = prefix;
     let ended = formats::read(source.into_reader(), path, options, &mut |item| {
+        let is_put = matches!(item, Item::Entry(..));
         let message = match item {
-            Item::Entry(_, entry) if is_skipped(&entry.key, entry.leased, permanent) => {
+            Item::Entry(_, entry) | Item::Deletion(_, entry)
+                if is_skipped(&entry.key, entry.leased, permanent) =>
+            {
                 Message::Leased
             }
-            Item::Entry(place, Entry { key, value, .. }) => {
+            Item::Entry(place, entry) | Item::Deletion(place, entry) => {
+                let Entry { key, value, .. } = entry;
                 if let Some(prefix) = to_warn_of.take_if(|it| key.starts_with(it.as_bytes())) {
                     let text = format!(
                         "the key already starts with {prefix}, so it goes under {prefix}{prefix}"
@@ -338,7 +344,7 @@ fn read(
                     u32::try_from(key.len() + value.len()).unwrap_or(u32::MAX).min(BYTES_AHEAD);
                 let permit = block_on(Arc::clone(&budget).acquire_many_owned(bytes));
                 let _permit = permit.map_err(|_closed| Stop::Cancelled)?;
-                Message::Line(Line { place, key, value, _permit })
+                Message::Line(Line { place, key, value: is_put.then_some(value), _permit })
             }
             Item::Invalid { place, reason, fix } => Message::Invalid { place, reason, fix },
             Item::Warning(place, text) => Message::Warning(place, text),

@@ -35,6 +35,9 @@ fn read_from(arguments: &str, reader: impl BufRead + Send + 'static) -> Outcome 
     let ended = read(Box::new(reader), &arguments.file, &arguments.options, &mut |item| {
         match item {
             Item::Entry(_, entry) => outcome.entries.push(entry),
+            Item::Deletion(place, entry) => {
+                outcome.messages.push(format!("deletion {place}: {entry:?}"))
+            }
             Item::Invalid { place, reason, fix } => {
                 outcome.messages.push(format!("invalid {place}: {reason}; {fix}"));
             }
