@@ -131,7 +131,7 @@ impl fmt::Display for Purpose {
 pub struct Hello {
     /// The purpose of the connection. The response echoes it.
     pub purpose: Purpose,
-    /// The cluster's generation, which is 0 unless it was rebuilt from a backup.
+    /// The cluster's generation, which is 0 until its first takeover.
     pub generation: u64,
     /// The sender's node id; `None` for a client.
     pub node: Option<NodeId>,

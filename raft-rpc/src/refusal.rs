@@ -37,7 +37,7 @@ pub enum Refusal {
         /// The local cluster id.
         expected: u128,
     },
-    /// The generations differ, because one side was rebuilt from a backup.
+    /// The generations differ, because one side has missed a takeover.
     #[error("belongs to generation {found} of the cluster, expected {expected}")]
     Generation {
         /// The remote generation.

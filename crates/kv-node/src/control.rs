@@ -35,6 +35,11 @@ impl Control {
         self.local.lifecycle.stop();
     }
 
+    /// Returns whether the node stops only because a takeover needs a restart.
+    pub fn is_restarting(&self) -> bool {
+        self.local.lifecycle.is_restarting()
+    }
+
     /// Returns whether consensus has run recently. Call this about once per second: each call wakes consensus for the
     /// next.
     pub fn is_live(&self) -> bool {

@@ -23,6 +23,7 @@
 //! | [`driver`] | the threads that drive the replica: consensus, log, apply, snapshots and space reclamation |
 //! | [`parts`] | the components above, for the constructors of those below |
 //! | [`monitor`] | status reports, health checks and periodic self-checks |
+//! | [`takeover`] | how the survivors of a lost quorum continue, and how the other nodes return |
 //! | [`peer`] | the services for other nodes |
 //! | [`control`] | the handle through which the host process reconfigures and stops a node |
 //! | [`start`] | the assembly, startup and shutdown of a node |
@@ -42,5 +43,6 @@ pub mod peer;
 pub(crate) mod platform;
 pub mod read;
 pub mod start;
+pub mod takeover;
 
 pub use driver::promotions::Promotions;

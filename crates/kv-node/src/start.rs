@@ -15,7 +15,11 @@ use kv_config::{
     sizing::Sizing,
 };
 use kv_net::Connector;
-use kv_replica::{Halted, OpenError, Parts, Progress, Repairer, StartReport, roll_call::RollCall};
+use kv_replica::{
+    Halted, OpenError, Parts, Progress, Repairer, StartReport,
+    roll_call::RollCall,
+    takeover::{self, Record},
+};
 use kv_runtime::{entropy, spawn_on};
 use kv_state::level::{Level, RELEASE};
 use kv_telemetry::{Telemetry, audit::Audit, jobs::FailingJobs, metrics::MeteredConnector};
@@ -85,6 +89,7 @@ use crate::{
     parts::NodeParts,
     peer::PeerPort,
     read::{gate::ReadGate, queues::ReadQueues, reader::Reader, watchers::Watchers},
+    takeover::{Isolated, Takeovers},
 };
 
 const LOG_TARGET: &str = "kv_server::server";
@@ -159,6 +164,8 @@ pub struct Node {
     pub monitor: Arc<Monitor>,
     /// The services for other nodes.
     pub peers: Arc<PeerPort>,
+    /// The node's part in takeovers.
+    pub takeovers: Arc<Takeovers>,
     /// A connector to other nodes, with TLS if this node has a certificate.
     pub connector: Arc<dyn Connector>,
     /// The state of the data directory at startup.
@@ -206,6 +213,13 @@ impl Node {
         if settings.etcd_import.is_none() {
             kv_replica::refuse_unfinished_import(&*env.vfs, &config.data_dir)?;
         }
+        let takeovers = takeover::resume(
+            &env.vfs,
+            &config.data_dir,
+            &replica_config,
+            entropy(),
+            kv_runtime::unix_time(),
+        )?;
         let (mut replica, repairer) = kv_replica::open_repairable(
             Arc::clone(&env.vfs),
             &config.data_dir,
@@ -219,7 +233,8 @@ impl Node {
             .map_err(NodeError::Audit)?;
         audit.record_applied(replica.applier.take_audit(), replica.report.last.index.0);
 
-        let local = local_node(config, env, &replica, replica_config.newest_level, clock, jobs);
+        let local =
+            local_node(config, env, &replica, replica_config.newest_level, clock, jobs, takeovers);
         local.events.add_start(RELEASE);
         replica
             .report
@@ -249,10 +264,19 @@ impl Node {
             inbox,
             rate_limiter: Arc::clone(&rate_limiter),
         };
-        let peers =
-            Arc::new(PeerPort::new(&parts, Arc::clone(&monitor), pins, snapshots, repairs, frames));
+        let takeovers = Arc::new(Takeovers::new(&parts, Arc::clone(&connector)));
+        drop(spawn_on(&env.runtime, Arc::clone(&takeovers).follow_notices()));
+        let peers = Arc::new(PeerPort::new(
+            &parts,
+            Arc::clone(&monitor),
+            Arc::clone(&takeovers),
+            pins,
+            snapshots,
+            repairs,
+            frames,
+        ));
         spawn_tasks(config, env, &parts, &monitor);
-        Ok(Self { monitor, peers, connector, report, is_joining, rate_limiter, threads })
+        Ok(Self { monitor, peers, takeovers, connector, report, is_joining, rate_limiter, threads })
     }
 
     /// Returns the components that the request pipeline is built from.
@@ -296,7 +320,7 @@ impl Node {
     /// Transfers leadership if that takes no longer than an election would, and tells connections to finish their requests.
     pub async fn wind_down(&self) {
         let NodeParts { local, consensus, watchers, .. } = &*self.threads.parts;
-        if local.lifecycle.failure().is_none() && consensus.is_leader() {
+        if local.lifecycle.outcome().is_ok() && consensus.is_leader() {
             let deadline = Instant::now() + local.election_timeout;
             let (batch, request) = (
                 Batch::new(local.node(), 1),
@@ -317,7 +341,7 @@ impl Node {
         local.lifecycle.stop();
         local.lifecycle.wind_down();
         watchers.wake_all();
-        if local.lifecycle.failure().is_some() {
+        if local.lifecycle.outcome().is_err() {
             self.disconnect_peers();
         }
     }
@@ -340,6 +364,7 @@ fn local_node(
     newest_level: Level,
     clock: Clock,
     jobs: Arc<FailingJobs>,
+    takeovers: Record,
 ) -> LocalNode {
     let identity = &replica.identity;
     let (cluster, storage) = (ClusterId(identity.cluster_id), StorageId(identity.storage_id));
@@ -377,7 +402,8 @@ fn local_node(
         events: EventLog::open(Arc::clone(&env.vfs), &config.data_dir),
         jobs,
         token_witnesses: None.into(),
-        client_gate: ClientGate::new(&env.settings.load()),
+        client_gate: ClientGate::new(&env.settings.load(), takeovers.successor().is_some()),
+takeovers,
         clock,
         lifecycle: Lifecycle::new(),
     };
@@ -461,6 +487,9 @@ fn assemble(
 
 /// Adds TLS to the connector, where the node's certificate or a peer's URL calls for it.
 fn secure(env: &Environment, parts: &NodeParts) -> Arc<dyn Connector> {
+    if parts.local.client_gate.is_superseded() {
+        return Arc::new(Isolated);
+    }
     let connector = Arc::new(PeerConnector {
         tls: env.dialling_tls(),
         cluster: Arc::downgrade(&parts.cluster),

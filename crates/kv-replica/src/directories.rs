@@ -22,6 +22,20 @@ pub(crate) fn remove_tree(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
     vfs.remove_dir(dir)
 }
 
+/// Durably removes the files and trees with these names, as far as they exist.
+pub(crate) fn remove_entries(
+    vfs: &dyn Vfs,
+    dir: &Path,
+    names: impl IntoIterator<Item = &'static str>,
+) -> io::Result<()> {
+    for path in names.into_iter().map(|name| dir.join(name)) {
+        if vfs.exists(&path)? && vfs.unlink(&path).is_err() {
+            remove_tree(vfs, &path)?;
+        }
+    }
+    vfs.sync_dir(dir)
+}
+
 /// Returns the files and directories in a data directory that hold other copies of the data than the engine's and the log's.
 ///
 /// # Errors

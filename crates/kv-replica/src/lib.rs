@@ -36,6 +36,7 @@ mod repair;
 pub mod roll_call;
 pub mod snapshot;
 mod startup;
+pub mod takeover;
 #[cfg(test)]
 mod testing;
 

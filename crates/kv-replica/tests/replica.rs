@@ -19,6 +19,7 @@ mod members;
 mod recovery;
 mod seed;
 mod snapshots;
+mod takeover;
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 

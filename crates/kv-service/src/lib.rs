@@ -54,7 +54,7 @@ use self::{
 use kv_node::{
     auth::Auth, base::local::LocalNode, clients::Clients, cluster::tls::NodeTls,
     dispatch::dispatcher::Dispatcher, driver::capacity::Capacity, monitor::Monitor,
-    parts::NodeParts, read::watchers::Watchers, start::Node,
+    read::watchers::Watchers, start::Node, takeover::Takeovers,
 };
 
 pub use kv_replica::{main_address, peer_addresses, url_address};
@@ -144,6 +144,7 @@ pub struct Service {
     watchers: Arc<Watchers>,
     capacity: Arc<Capacity>,
     monitor: Arc<Monitor>,
+    takeovers: Arc<Takeovers>,
     view: NodeView,
     health: Health,
     batcher: Batcher,
@@ -161,14 +162,15 @@ impl Service {
     /// Creates the pipeline of `node`, and spawns the tasks that make requests of their own.
     #[must_use]
     pub fn start(node: &Node, runtime: &Handle, network_threads: usize) -> Arc<Self> {
-        let service = Arc::new(Self::new(node.parts(), Arc::clone(&node.monitor), network_threads));
+        let service = Arc::new(Self::new(node, network_threads));
         drop(kv_runtime::spawn_on(runtime, tokens::maintain_token_key(Arc::clone(&service))));
         drop(kv_runtime::spawn_on(runtime, standby::clean_up_after_cut_over(Arc::clone(&service))));
         drop(kv_runtime::spawn_on(runtime, tokens::extend_tokens(Arc::clone(&service))));
         service
     }
 
-    fn new(parts: &NodeParts, monitor: Arc<Monitor>, network_threads: usize) -> Self {
+    fn new(node: &Node, network_threads: usize) -> Self {
+        let (parts, monitor) = (node.parts(), Arc::clone(&node.monitor));
         Self {
             local: Arc::clone(&parts.local),
             auth: Arc::clone(&parts.auth),
@@ -191,6 +193,7 @@ impl Service {
             renewal_check: RenewalCheck::default(),
             history_reads: shared_reads::SharedReads::default(),
             monitor,
+            takeovers: Arc::clone(&node.takeovers),
         }
     }
 

@@ -1,5 +1,5 @@
-//! The requests of operators for limits, clients and events, and of backups for leases. No rate applies to the former, so that a
-//! limit can always be lifted.
+//! The requests of operators for limits, clients, events and takeovers, and of backups for leases. No rate applies to the former,
+//! so that a limit can always be lifted.
 
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use kv_telemetry::audit::{Record, ResponseRecord};
 use kv_types::{
     Fault, KeyRange, Limit, LimitChange, LimitUse, ManageRequest, ManageResponse, NodeQuery,
     NodeReply, Outcome, Subject,
+    takeover::{TakeoverRequest, TakeoverResponse},
 };
 
 use super::{
@@ -71,7 +72,41 @@ impl Service {
                 let read = self.read_state(timeout / 2, move |it| it.created_leases(after, upto));
                 ManageResponse::CreatedLeases(read.await?)
             }
+            ManageRequest::Takeover(request) => {
+                ManageResponse::Takeover(self.take_over(ctx, request).await?)
+            }
         })
+    }
+
+    async fn take_over(
+        &self,
+        ctx: &RequestContext,
+        request: TakeoverRequest,
+    ) -> Outcome<TakeoverResponse> {
+        // Together, these amount to the role `root`.
+        for need in [Need::Admin, Need::Operate, Need::Read(Keys::ALL), Need::Write(Keys::ALL)] {
+            self.authorize(ctx, Operation::Admin, "takeover", need)?;
+        }
+        let record = match &request {
+            TakeoverRequest::Start { source, voters } => Some(
+                Record::action("takeover").with("source", *source).with("voters", voters.clone()),
+            ),
+            TakeoverRequest::Rejoin(node) => Some(Record::action("rejoin").with("member", *node)),
+            TakeoverRequest::Plan { .. }
+            | TakeoverRequest::ListSuperseded
+            | TakeoverRequest::Read(..) => None,
+        };
+        let result = Box::pin(self.takeovers.execute(request)).await;
+        if let Some(record) = record {
+            self.record(
+                ctx,
+                Operation::Admin,
+                ResponseRecord::Always(record),
+                result.as_ref().err(),
+                Duration::ZERO,
+            );
+        }
+        result
     }
 
     /// An operator sees all limits. Another user sees their own, and those on the prefixes that they may use.

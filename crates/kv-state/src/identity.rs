@@ -59,7 +59,7 @@ pub struct Identity {
     pub node_id: NodeId,
     /// A random id assigned at formatting. A wiped disk has lost its votes, so it must count as a different node.
     pub storage_id: u128,
-    /// The number of forced recoveries of the cluster.
+    /// A number that rises with each takeover of the cluster.
     pub generation: u64,
     /// The progress of the first start.
     pub state: DirectoryState,
@@ -304,6 +304,15 @@ impl IdentityFile {
     /// [`SmallFileError`] if the file cannot be written.
     pub fn raise_level(&self, level: Level) -> Result<(), SmallFileError> {
         self.change(|identity| Identity { level: identity.level.max(level), ..identity })
+    }
+
+    /// Durably records that the node belongs to another generation of its cluster.
+    ///
+    /// # Errors
+    /// [`SmallFileError`] if the file cannot be written.
+    #[doc(hidden)]
+    pub fn set_generation(&self, generation: u64) -> Result<(), SmallFileError> {
+        self.change(|identity| Identity { generation, ..identity })
     }
 
     fn change(&self, change: impl FnOnce(Identity) -> Identity) -> Result<(), SmallFileError> {

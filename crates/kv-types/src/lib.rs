@@ -39,6 +39,7 @@ pub mod shared_bytes;
 pub mod since;
 mod snapshot;
 mod space;
+pub mod takeover;
 mod threshold;
 mod timeline;
 mod tls_report;

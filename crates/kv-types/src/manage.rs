@@ -31,6 +31,8 @@ pub enum ManageRequest {
         /// The last revision.
         upto: u64,
     },
+    /// A step of a takeover. Needs protocol version 12.
+    Takeover(crate::takeover::TakeoverRequest),
 }
 
 /// The response to a [`ManageRequest`].
@@ -48,6 +50,8 @@ pub enum ManageResponse {
     Disconnected(bool),
     /// A first page of the leases.
     CreatedLeases(crate::ttl::CreatedLeases),
+    /// The result of a step of a takeover.
+    Takeover(crate::takeover::TakeoverResponse),
 }
 
 /// What every member can be asked for.

@@ -21,6 +21,8 @@ pub const TYPED_VERSION: u16 = 11;
 pub const OVERLOAD_VERSION: u16 = 12;
 /// The protocol version in which a write carries its TTLs, and a watch says that it is resumed.
 pub const TTL_VERSION: u16 = 12;
+/// The first version with takeovers.
+pub const TAKEOVER_VERSION: u16 = 12;
 /// The newest protocol version of nodes and `kv-client`.
 pub const CURRENT_VERSION: u16 = OVERLOAD_VERSION;
 

@@ -2,7 +2,8 @@
 //!
 //! The command reads the configuration (exit code 2 on errors), installs the logger and the panic hook, and starts the
 //! node (exit code 1 on failure). It then waits for a signal, for standard input to close if requested, or for the
-//! node to fail (exit code 3). A node that detects corruption restarts in process and recovers from its peers.
+//! node to fail (exit code 3). A node that detects corruption restarts in process and recovers from its peers. A takeover
+//! restarts it in the same way.
 
 use std::{
     collections::VecDeque,
@@ -158,7 +159,11 @@ fn serve(
         server.wait_for_end();
         shared.stopped();
         let was_member = server.control().is_published();
+        let is_planned = server.control().is_restarting();
         let Err(failure) = server.wait() else { return exit::DONE };
+        if is_planned && failure.is_mended_by_restart() {
+            continue;
+        }
         if matches!(failure, ServerFailure::Replica(ReplicaFailure::Removed { .. })) {
             if operations.members.is_auto() && may_restart(&mut restarts) {
                 // A running node was removed on purpose. If it exited, its supervisor would restart it, and it would rejoin.

@@ -45,6 +45,8 @@ pub use kv_node::{auth::UserPass, base::lifecycle::ServerFailure};
 
 /// The time that connections get to close once they can no longer be served: those of peers, and all after a failure.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time for sending the responses that are ready when a takeover restarts the node. No other request can complete.
+const RESTART_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A running node. Dropping it shuts the node down gracefully.
 ///
@@ -214,10 +216,7 @@ impl Server {
     pub fn wait(mut self) -> Result<(), ServerFailure> {
         self.node.lifecycle().wait_for_end();
         self.shut_down();
-        match self.node.lifecycle().failure() {
-            Some(failure) => Err(failure),
-            None => Ok(()),
-        }
+        self.node.lifecycle().outcome()
     }
 
     /// Shuts the node down and waits until it has stopped.
@@ -233,8 +232,12 @@ impl Server {
         let Some(runtime) = self.runtime.take() else { return };
         let drained = runtime.block_on(async {
             self.node.wind_down().await;
-            let has_failed = self.node.lifecycle().failure().is_some();
-            let deadline = Instant::now() + if has_failed { CLOSE_TIMEOUT } else { DRAIN_TIMEOUT };
+            let deadline = Instant::now()
+                + match self.node.lifecycle().failure() {
+                    Some(_) => CLOSE_TIMEOUT,
+                    None if self.node.lifecycle().is_restarting() => RESTART_TIMEOUT,
+                    None => DRAIN_TIMEOUT,
+                };
             let clients = async { while self.acceptors.join_next().await.is_some() {} };
             let drained = timeout_at(deadline, clients).await.is_ok();
             self.node.disconnect_peers();

@@ -1,9 +1,12 @@
-//! [`ClientGate`]: keeps clients off a node whose cluster may still have to import etcd's data.
+//! [`ClientGate`]: keeps clients off a node whose cluster may still have to import etcd's data, or that a takeover has superseded.
 
 use kv_config::operations::OperationsConfig;
 use kv_types::EtcdImport;
 use parking_lot::Mutex;
 use tokio::sync::watch;
+
+/// The state of a superseded node, as a phrase that follows "is".
+pub(crate) const SUPERSEDED: &str = "superseded by a takeover, and keeps its data until `kvctl members rejoin`; `kvctl members lost-writes` lists what only it has";
 
 /// Decides whether a node accepts clients. While it is closed, the node takes part in consensus, but is not ready.
 #[derive(Debug)]
@@ -11,13 +14,16 @@ pub struct ClientGate {
     /// The node's activity while the gate is closed, as a phrase that follows "is".
     closed: watch::Sender<Option<String>>,
     import: Mutex<Option<EtcdImport>>,
+    is_superseded: bool,
 }
 
 impl ClientGate {
-    pub(crate) fn new(settings: &OperationsConfig) -> Self {
-        let closed = settings.holds_clients.then(|| "starting".to_owned());
+    pub(crate) fn new(settings: &OperationsConfig, is_superseded: bool) -> Self {
+        let closed =
+            is_superseded.then_some(SUPERSEDED).or(settings.holds_clients.then_some("starting"));
         Self {
-            closed: watch::Sender::new(closed),
+            closed: watch::Sender::new(closed.map(str::to_owned)),
+            is_superseded,
             import: Mutex::new(settings.etcd_import.clone()),
         }
     }
@@ -28,14 +34,23 @@ impl ClientGate {
         self.closed.borrow().clone()
     }
 
+    /// Returns whether a takeover has superseded the node, in which case the gate never opens.
+    #[must_use]
+    pub const fn is_superseded(&self) -> bool {
+        self.is_superseded
+    }
+
     /// Closes the gate to new connections. Returns whether `activity` differs from the previous one.
     pub fn close(&self, activity: &str) -> bool {
-        self.closed.send_replace(Some(activity.to_owned())).as_deref() != Some(activity)
+        !self.is_superseded
+            && self.closed.send_replace(Some(activity.to_owned())).as_deref() != Some(activity)
     }
 
     /// Opens the gate.
     pub fn open(&self) {
-        self.closed.send_replace(None);
+        if !self.is_superseded {
+            self.closed.send_replace(None);
+        }
     }
 
     /// Waits until the gate is open.

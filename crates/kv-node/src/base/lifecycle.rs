@@ -27,7 +27,7 @@ pub enum ServerFailure {
 }
 
 impl ServerFailure {
-    /// Returns whether a restart repairs the node: a file is damaged, and the next start sets it aside.
+    /// Returns whether a restart repairs the node: the next start sets a damaged file aside, or completes a takeover.
     ///
     /// A program that embeds a node can start it again while this returns `true`. `kv-server run` does so, and gives up
     /// after repeated failures.
@@ -51,6 +51,8 @@ pub struct Lifecycle {
 #[derive(Debug, Default)]
 struct State {
     stop: bool,
+    /// The reason for a shutdown after which the owner has to start the node again.
+    restart: Option<String>,
     failure: Option<ServerFailure>,
     threads: usize,
 }
@@ -72,6 +74,28 @@ impl Lifecycle {
     pub fn stop(&self) {
         self.state.lock().stop = true;
         self.changed.notify_all();
+    }
+
+    /// Requests a shutdown that does not wait for clients, and asks the owner to start the node again.
+    pub(crate) fn restart(&self, reason: &str) {
+        self.state.lock().restart = Some(reason.to_owned());
+        self.stop();
+    }
+
+    /// Returns whether the node stops in order to be started again.
+    pub fn is_restarting(&self) -> bool {
+        self.state.lock().restart.is_some()
+    }
+
+    /// Returns what the owner is told once the node has stopped.
+    ///
+    /// # Errors
+    /// The node has failed, or has to be started again.
+    pub fn outcome(&self) -> Result<(), ServerFailure> {
+        let state = self.state.lock();
+        // The only failure after which released programs restart a node.
+        let restart = state.restart.clone().map(|reason| ReplicaFailure::Damaged { reason }.into());
+        state.failure.clone().or(restart).map_or(Ok(()), Err)
     }
 
     /// Reports a fatal failure. Only the first one is kept.

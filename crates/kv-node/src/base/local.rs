@@ -9,6 +9,7 @@ use std::{
 };
 
 use kv_config::{members::MembersConfig, operations::LiveOperations};
+use kv_replica::takeover::Record;
 use kv_state::{level::Level, limits::Limits};
 use kv_telemetry::jobs::FailingJobs;
 use lsm_store::vfs::Vfs;
@@ -64,6 +65,8 @@ pub struct LocalNode {
     pub jobs: Arc<FailingJobs>,
     /// While the node may be a clone, the addresses that have confirmed its cluster token. See [`crate::discovery::token_guard`].
     pub(crate) token_witnesses: Mutex<Option<BTreeSet<String>>>,
+    /// The takeovers that the node knew of at startup.
+    pub takeovers: Record,
     /// Keeps clients out during an import.
     pub client_gate: ClientGate,
     /// The monotonic clock.

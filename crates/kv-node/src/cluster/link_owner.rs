@@ -104,6 +104,11 @@ impl LinkOwner for Owner {
         {
             tracing::warn!(target: LOG_TARGET, peer = peer.get(), error = "cluster ID mismatch", "ignored streaming request; ID mismatch");
         }
+        if let Refusal::Generation { expected, .. } = refusal
+            && let Some(known) = cluster.peer(peer)
+        {
+            self.cluster.record_generation(peer, known.candidates(), expected);
+        }
         if refusal == Refusal::COPY && is_member {
             let reason = format!(
                 "another process runs as node {node}, with a copy of this data directory: both would vote. Let one of them \

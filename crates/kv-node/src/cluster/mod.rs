@@ -13,7 +13,7 @@ pub mod tls;
 use std::{collections::BTreeMap, sync::Arc};
 
 use kv_net::Connector;
-use kv_replica::{main_address, peer_addresses, url_address};
+use kv_replica::{MEMBERS_MAX, main_address, peer_addresses, url_address};
 use kv_state::level;
 use kv_telemetry::Telemetry;
 use kv_types::{AdminRequest, Levels, NodeQuery, NodeReply, Response};
@@ -44,6 +44,8 @@ pub struct ClusterHandle {
     pub(crate) locator: Arc<Locator>,
     /// [`LocalNode::destination`], until it has been registered.
     destination: Mutex<Option<String>>,
+    /// The peers that have shown an unknown generation, and have yet to be asked about it, with their addresses.
+    pub(crate) foreign: watch::Sender<BTreeMap<NodeId, Vec<String>>>,
 }
 
 impl ClusterHandle {
@@ -62,6 +64,7 @@ impl ClusterHandle {
             current: watch::Sender::new(Arc::new(Cluster::unknown())),
             published: watch::Sender::new(false),
             established: Mutex::default(),
+            foreign: watch::Sender::default(),
         }
     }
 
@@ -144,6 +147,15 @@ impl ClusterHandle {
     /// Returns this node's handshake for a connection of `purpose`.
     pub(crate) fn hello(&self, purpose: Purpose) -> Hello {
         Hello { purpose, levels: Some(self.levels()), ..self.local.hello.clone() }
+    }
+
+    /// Records that the `peer` at `addresses` belongs to `generation`, if that is news.
+    pub(crate) fn record_generation(&self, peer: NodeId, addresses: Vec<String>, generation: u64) {
+        if !self.local.takeovers.lineage.includes(generation) {
+            self.foreign.send_if_modified(|all| {
+                all.len() < MEMBERS_MAX && all.insert(peer, addresses).is_none()
+            });
+        }
     }
 
     /// Returns the feature levels that this node supports, and the one in force.

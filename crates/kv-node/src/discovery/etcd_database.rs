@@ -278,6 +278,7 @@ mod tests {
             started: Vec::new(),
             running: Vec::new(),
             admits_standbys: true,
+            takeovers: Default::default(),
             is_pristine: false,
             etcd_import: Some(database.import.clone()),
             etcd_origin: EtcdOrigin { applied: database.applied, members: Vec::new() },

@@ -4,8 +4,10 @@ use std::io;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kv_net::Io;
+use kv_replica::takeover::Notice;
 use kv_types::EtcdImport;
 use raft_core::{LogIndex, LogPos, Membership, NodeId, codec};
+use raft_rpc::{Hello, Purpose, handshake};
 use ring::digest::{SHA256, digest};
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned, de::Error as _,
@@ -115,6 +117,9 @@ pub struct View {
     /// The etcd cluster that its own was founded on.
     #[serde(default)]
     pub etcd_origin: EtcdOrigin,
+    /// The latest generation of the cluster that the member knows of.
+    #[serde(default)]
+    pub takeovers: Notice,
 }
 
 impl Reply {
@@ -148,14 +153,29 @@ fn decode_membership<'de, D: Deserializer<'de>>(from: D) -> Result<Membership, D
     codec::decode_membership(bytes.into()).map_err(D::Error::custom)
 }
 
+/// Sends a query over a new connection, without this node's ids.
+pub(crate) async fn ask(mut io: Io, query: &Query) -> io::Result<Reply> {
+    let ours = Hello { purpose: Purpose::Discovery, ..Hello::of_client(None) };
+    handshake::dial(&mut io, &ours).await.map_err(io::Error::other)?;
+    send(&mut io, query).await?;
+    receive(&mut io, REPLY_BYTES_MAX).await
+}
+
 pub(crate) async fn send(io: &mut Io, message: &impl Serialize) -> io::Result<()> {
-    let body = serde_json::to_vec(message)?;
+    send_bytes(io, &serde_json::to_vec(message)?).await
+}
+
+pub(crate) async fn send_bytes(io: &mut Io, body: &[u8]) -> io::Result<()> {
     let length = u32::try_from(body.len()).map_err(io::Error::other)?;
-    io.write_all(&[&length.to_le_bytes()[..], &body].concat()).await?;
+    io.write_all(&[&length.to_le_bytes()[..], body].concat()).await?;
     io.flush().await
 }
 
 pub(crate) async fn receive<T: DeserializeOwned>(io: &mut Io, bytes_max: u32) -> io::Result<T> {
+    Ok(serde_json::from_slice(&receive_bytes(io, bytes_max).await?)?)
+}
+
+pub(crate) async fn receive_bytes(io: &mut Io, bytes_max: u32) -> io::Result<Vec<u8>> {
     let length = io.read_u32_le().await?;
     if length > bytes_max {
         let reason = format!("a discovery message has {length} bytes, the limit is {bytes_max}");
@@ -163,5 +183,5 @@ pub(crate) async fn receive<T: DeserializeOwned>(io: &mut Io, bytes_max: u32) ->
     }
     let mut body = Vec::new();
     io.take(length.into()).read_to_end(&mut body).await?;
-    Ok(serde_json::from_slice(&body)?)
+    Ok(body)
 }

@@ -41,7 +41,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use self::message::{QUERY_BYTES_MAX, REPLY_BYTES_MAX};
+use self::message::QUERY_BYTES_MAX;
 // The decisions have no I/O, and the simulation runs them too.
 pub use self::{
     admission::changes_for,
@@ -372,13 +372,7 @@ impl Search {
     }
 
     async fn query(&self, url: &str, query: &Query) -> Result<Reply, String> {
-        let exchange = async {
-            let mut io = self.connect(url).await?;
-            let ours = Hello { purpose: Purpose::Discovery, ..Hello::of_client(None) };
-            handshake::dial(&mut io, &ours).await.map_err(io::Error::other)?;
-            message::send(&mut io, query).await?;
-            message::receive(&mut io, REPLY_BYTES_MAX).await
-        };
+        let exchange = async { message::ask(self.connect(url).await?, query).await };
         let limit = if query.application.is_some() { APPLICATION_TIMEOUT } else { QUERY_TIMEOUT };
         let reply = timeout(limit, exchange).await.map_err(|_elapsed| "timed out".to_owned())?;
         reply.map_err(|error| error.to_string())

@@ -105,6 +105,7 @@ impl World {
                     started: Vec::new(),
                     running: Vec::new(),
                     admits_standbys: true,
+                    takeovers: Default::default(),
                     is_pristine: false,
                     etcd_import: None,
                     etcd_origin: Default::default(),

@@ -332,7 +332,7 @@ impl Discovery {
         let Some((leader, view)) = views.iter().find(|(_, view)| view.is_authoritative) else {
             let urls: Vec<&str> = views.iter().map(|(it, _)| it.url.as_str()).collect();
             return Step::Wait(format!(
-                "waiting for the leader of the existing cluster at {}; if a majority has lost its data, run `kv-server recover` on a node that still has it",
+                "waiting for the leader of the existing cluster at {}; if a majority has lost its data, run `kvctl members takeover`, or `kv-server recover` on a node that still has it",
                 urls.join(", ")
             ));
         };

@@ -15,14 +15,13 @@ use kv_replica::peer_addresses;
 use kv_runtime::spawn_blocking;
 use lsm_store::small_file::{self, SmallFileError};
 use raft_core::{Membership, NodeId};
-use raft_rpc::{Hello, Purpose, handshake};
 use tokio::time::timeout;
 
 use crate::{
     base::local::LocalNode,
     discovery::{
         QUERY_TIMEOUT,
-        message::{self, Query, REPLY_BYTES_MAX, Reply, token_digest},
+        message::{self, Query, Reply, token_digest},
     },
 };
 
@@ -117,15 +116,12 @@ impl TokenGuard {
     /// Asks anonymously, since a handshake with this node's ids would already have an effect. Returns whether a member has
     /// responded.
     async fn check(&self, address: &str, peer: Option<NodeId>) -> io::Result<bool> {
-        let mut io = self.connector.connect_to(address, peer).await?;
-        let ours = Hello { purpose: Purpose::Discovery, ..Hello::of_client(None) };
-        handshake::dial(&mut io, &ours).await.map_err(io::Error::other)?;
-        let token_digest = Some(token_digest(&self.local.members.token));
-        let exchange = async {
-            message::send(&mut io, &Query { token_digest, ..Query::default() }).await?;
-            message::receive(&mut io, REPLY_BYTES_MAX).await
+        let io = self.connector.connect_to(address, peer).await?;
+        let query = Query {
+            token_digest: Some(token_digest(&self.local.members.token)),
+            ..Query::default()
         };
-        match timeout(QUERY_TIMEOUT, exchange).await?? {
+        match timeout(QUERY_TIMEOUT, message::ask(io, &query)).await?? {
             Reply::HasToken(false) => Err(io::Error::other(
                 "it has another cluster token, and this node has a new address, so it may be a clone of a member; if it has only \
                  moved, give it the token of its peers",

@@ -23,6 +23,7 @@ use std::{ops::ControlFlow, sync::Arc};
 use kv_replica::{
     Consensus, Outbox, Outputs, Plan, ReplicaInput, SetAside,
     pipeline::{Freshness, HeldWrites},
+    takeover::Standing,
 };
 use kv_runtime::invariant;
 use kv_state::level::{self, Level};
@@ -337,6 +338,15 @@ impl ConsensusDriver {
             // The caller may have ended.
             Work::RepairStatus(reply) => drop(reply.send(self.consensus.repair_status())),
             Work::HasCommitted(pos, reply) => _ = reply.send(self.consensus.has_committed(pos)),
+            Work::Standing(peer, reply) => {
+                let storage_id = self.local.hello.storage.map_or(0, |it| it.0);
+                drop(reply.send(Standing::of(
+                    &self.consensus,
+                    storage_id,
+                    &self.local.takeovers,
+                    &peer,
+                )));
+            }
             Work::Stop => return true,
         }
         false

@@ -5,6 +5,7 @@ use std::time::Duration;
 use kv_replica::{
     Proposal, RepairStatus, ReplicaInput, ReplicaStatus,
     roll_call::{Call, CallOutcome, CallResponse},
+    takeover::{Lineage, Standing},
 };
 use kv_types::{AdminRequest, Fault};
 use raft_core::{LogIndex, LogPos, NodeId, SnapshotMeta, peer::Packet};
@@ -67,6 +68,8 @@ pub(crate) enum Work {
     },
     /// A removed node's question about the end of its log.
     HasCommitted(LogPos, oneshot::Sender<Option<bool>>),
+    /// A request for the standing, on behalf of a node with this lineage.
+    Standing(Lineage, oneshot::Sender<Standing>),
     /// A request to stop the thread.
     Stop,
     /// A request for the input of a round of repair.

@@ -91,6 +91,7 @@ impl PeerPort {
             started: membership.nodes().keys().copied().filter(has_run).collect(),
             running: membership.nodes().keys().copied().filter(|id| self.is_running(*id)).collect(),
             admits_standbys: true,
+            takeovers: self.local.takeovers.notice(self.consensus.leader_term()),
             is_pristine: term == Term(0) && self.local.settings.load().etcd_import.is_none(),
             etcd_import: self.local.client_gate.import(),
             etcd_origin: self.local.etcd_origin.clone(),

@@ -40,6 +40,7 @@ use crate::{
     handle::{ConsensusHandle, work::Work},
     monitor::Monitor,
     parts::NodeParts,
+    takeover::Takeovers,
 };
 
 /// Admits and serves the connections of other nodes.
@@ -58,12 +59,14 @@ pub struct PeerPort {
     repairs: RepairService,
     frames: FrameLimits,
     processes: PeerProcesses,
+    takeovers: Arc<Takeovers>,
 }
 
 impl PeerPort {
     pub(crate) fn new(
         parts: &NodeParts,
         monitor: Arc<Monitor>,
+        takeovers: Arc<Takeovers>,
         pins: PeerPins,
         snapshots: SnapshotServer,
         repairs: RepairService,
@@ -83,6 +86,7 @@ impl PeerPort {
             repairs,
             frames,
             processes: PeerProcesses::default(),
+            takeovers,
         }
     }
 
@@ -138,16 +142,27 @@ impl PeerPort {
     /// # Errors
     /// The storage id of a new peer cannot be stored.
     pub async fn admit(&self, theirs: &Hello) -> Result<Result<(), Refused>, PeerRefused> {
-        if theirs.purpose == Purpose::Discovery {
-            if theirs.node.is_none() {
-                return Ok(Ok(()));
-            }
-            // A roll call, which only members of this cluster may make.
-            let member = Hello { purpose: Purpose::Raft, ..theirs.clone() };
-            if let Err(refusal) = member.check_received(&self.hello(Purpose::Raft), Port::Peer) {
-                return Ok(Err(refusal.into()));
-            }
+        let is_query = theirs.purpose == Purpose::Discovery;
+        if is_query && theirs.node.is_none() {
+            return Ok(Ok(()));
         }
+        // Only members of this cluster may make a query under an id. Those of a takeover cross generations.
+        let ours = Hello { generation: theirs.generation, ..self.hello(Purpose::Raft) };
+        let purpose = if is_query { Purpose::Raft } else { theirs.purpose };
+        if let Err(refusal) =
+            (Hello { purpose, ..theirs.clone() }).check_received(&ours, Port::Peer)
+        {
+            return Ok(Err(refusal.into()));
+        }
+        let admitted = self.admit_member(theirs).await?;
+        // A wiped node has forgotten the generation too, and must learn that it was wiped.
+        if is_query || matches!(admitted, Err(Refused { refusal: Refusal::Storage { .. }, .. })) {
+            return Ok(admitted);
+        }
+        Ok(self.takeovers.check_generation(theirs).and(admitted))
+    }
+
+    async fn admit_member(&self, theirs: &Hello) -> Result<Result<(), Refused>, PeerRefused> {
         let Some(node) = theirs.node.filter(|node| !self.is_non_member(*node)) else {
             return Ok(Err(
                 Refusal::UnknownNode { node: theirs.node.map_or(0, NodeId::get) }.into()
@@ -209,7 +224,8 @@ impl PeerPort {
         source: &str,
     ) -> Result<(), FrameError> {
         let Some(from) = theirs.node else { return Ok(()) };
-        let _sightings = self.record_source(from, theirs, source);
+        let _sightings =
+            self.takeovers.is_peer(theirs).then(|| self.record_source(from, theirs, source));
         let stop = async {
             kv_runtime::select! {
                 () = self.stopping(theirs.purpose) => {}
@@ -263,7 +279,7 @@ impl PeerPort {
             // `serve_discovery` serves the nodes that have no id.
             Purpose::Discovery => {
                 kv_runtime::select! {
-                    () = self.serve_roll_call(io, from, theirs.start) => Ok(()),
+                    () = self.serve_member(io, from, theirs) => Ok(()),
                     () = stop => Ok(()),
                 }
             }

@@ -19,3 +19,13 @@ pub(crate) fn is_only_voter(membership: &Membership, node: NodeId) -> bool {
         Voters::Joint { old, new } => is_only(old) || is_only(new),
     }
 }
+
+/// Returns the voters: two sets if the membership is joint, and none if it is unknown.
+pub(crate) fn voter_sets(membership: &Membership) -> Vec<BTreeSet<NodeId>> {
+    let mut voters = match membership.voters() {
+        Voters::Uniform(voters) => vec![voters.clone()],
+        Voters::Joint { old, new } => vec![old.clone(), new.clone()],
+    };
+    voters.retain(|set| !set.is_empty());
+    voters
+}

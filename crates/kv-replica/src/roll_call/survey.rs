@@ -9,8 +9,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_core::{LogPos, NodeId, Quarantine, Status, Term, Voters};
+use raft_core::{LogPos, NodeId, Quarantine, Status, Term};
 use serde::{Deserialize, Serialize};
+
+use crate::membership::voter_sets;
 
 /// The present state of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -24,11 +26,7 @@ pub(super) struct Standing {
 
 impl Standing {
     pub(super) fn of(status: &Status<'_>) -> Self {
-        let mut voters = match status.membership.voters() {
-            Voters::Uniform(voters) => vec![voters.clone()],
-            Voters::Joint { old, new } => vec![old.clone(), new.clone()],
-        };
-        voters.retain(|set| !set.is_empty());
+        let voters = voter_sets(status.membership);
         let is_rolled_back = status.quarantine == Some(Quarantine::ROLLED_BACK);
         Self { term: status.ballot.term, last: status.last, voters, is_rolled_back }
     }

@@ -439,6 +439,22 @@ fn copy_log(
 
 /// Appends the committed entry that starts the incarnation to a log that was just opened.
 fn begin_incarnation(new: &mut Parts<()>, random: u64, now: Duration) -> Result<(), RecoverError> {
+    let last = new.report.last;
+    let pos = LogPos { index: last.index.next(), ..last };
+    let append = Arc::from([Entry { pos, body: incarnation_entry(new, random, now)? }]);
+    let (seq, commit_hint) = (PersistSeq(1), pos.index);
+    write(
+        new,
+        LogJob::Write(WriteOp { seq, ballot: None, truncate_from: None, append, commit_hint }),
+    )
+}
+
+/// Returns the entry that starts an incarnation after the state that `new` has applied.
+pub(crate) fn incarnation_entry(
+    new: &Parts<()>,
+    random: u64,
+    now: Duration,
+) -> Result<Body, RecoverError> {
     let (applied, parent) = (new.applier.applied(), new.applier.reader().backups().incarnation);
     let reached = applied.revision.max(parent.map_or(0, |it| it.base));
     let incarnation = Incarnation {
@@ -455,14 +471,7 @@ fn begin_incarnation(new: &mut Parts<()>, random: u64, now: Duration) -> Result<
     command::validate(begin.clone()).map_err(copy_failed)?;
     let mut body = BytesMut::new();
     command::stamp_into(applied.cluster_time_ms, &begin, &mut body);
-    let last = new.report.last;
-    let pos = LogPos { index: last.index.next(), ..last };
-    let append = Arc::from([Entry { pos, body: Body::Command(body.freeze()) }]);
-    let (seq, commit_hint) = (PersistSeq(1), pos.index);
-    write(
-        new,
-        LogJob::Write(WriteOp { seq, ballot: None, truncate_from: None, append, commit_hint }),
-    )
+    Ok(Body::Command(body.freeze()))
 }
 
 /// Returns the first revision of a cluster whose log ends with `revision`, at the time `logged_ms` of its leader.

@@ -27,7 +27,7 @@ use lsm_store::{
 use raft_core::{Membership, NodeId, codec};
 use raft_log::internals::SUMMARY_FILE;
 
-use crate::directories::{DAMAGED_DIR, LOG_DIR, SNAPSHOT_DIR, STORE_DIR, remove_tree};
+use crate::directories::{DAMAGED_DIR, LOG_DIR, SNAPSHOT_DIR, STORE_DIR, remove_entries};
 use crate::halted::HALTED_FILE;
 use crate::kept::{self, KEEP_FILE, Reason};
 use crate::repair::PATCH_FILE;
@@ -38,6 +38,7 @@ use crate::startup::{
     open::{OpenError, lock_directory, refuse_unclaimed_data},
     rebuild::{DIVERGED_MARKER, NEW_LOG_DIR},
 };
+use crate::takeover::TAKEOVER_FILE;
 
 pub(crate) const BOOTSTRAP_FILE: &str = "BOOTSTRAP";
 const NAME: &str = "kv-server bootstrap";
@@ -270,7 +271,7 @@ impl UnassignedDir {
 pub const EVENTS_FILE: &str = "EVENTS";
 
 /// A node's files and directories, apart from its identity.
-pub const NODE_DATA: [&str; 15] = [
+pub const NODE_DATA: [&str; 16] = [
     LOG_DIR,
     NEW_LOG_DIR,
     STORE_DIR,
@@ -285,22 +286,22 @@ pub const NODE_DATA: [&str; 15] = [
     UNCHECKED_FILE,
     KEEP_FILE,
     HALTED_FILE,
+    TAKEOVER_FILE,
     EVENTS_FILE,
 ];
 
 /// Deletes a node's files. Others, such as the audit log and kept data, stay.
 pub(crate) fn remove_node_files(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
-    kept::remove_disposable(vfs, dir)?;
+    remove_node_data(vfs, dir, &[])?;
     // The identity goes last, because data without one is refused.
-    for names in [&NODE_DATA[..], &[IDENTITY_FILE]] {
-        for path in names.iter().filter(|name| **name != DAMAGED_DIR).map(|name| dir.join(name)) {
-            if vfs.exists(&path)? && vfs.unlink(&path).is_err() {
-                remove_tree(vfs, &path)?;
-            }
-        }
-        vfs.sync_dir(dir)?;
-    }
-    Ok(())
+    remove_entries(vfs, dir, [IDENTITY_FILE])
+}
+
+/// Deletes [`NODE_DATA`], except for kept data and the files in `except`.
+pub(crate) fn remove_node_data(vfs: &dyn Vfs, dir: &Path, except: &[&str]) -> io::Result<()> {
+    kept::remove_disposable(vfs, dir)?;
+    let names = NODE_DATA.into_iter().filter(|it| *it != DAMAGED_DIR && !except.contains(it));
+    remove_entries(vfs, dir, names)
 }
 
 #[cfg(test)]

@@ -281,19 +281,19 @@ impl Acceptor {
         let (ours, trust) = (self.hello(port), self.trust(&remote, port));
         let seat = limit.seat(handshake_permit).await;
         let mut admitted = match &seat {
-            Some(_) => self
-                .check_trust(trust, port, &theirs, &remote)
-                .await
-                .and_then(|()| Ok(theirs.check_received(&ours, port)?)),
+            Some(_) => self.check_trust(trust, port, &theirs, &remote).await,
             None => Err(Refusal::Busy { limit: limit.max as u64 }.into()),
         };
+        if admitted.is_ok() {
+            admitted = match port {
+                Port::Client => theirs.check_received(&ours, port).map_err(Refused::from),
+                Port::Peer => self.peers.admit(&theirs).await.map_err(ConnectionError::Pins)?,
+            };
+        }
         // A stopping node would read no request, and the client could not tell whether it had.
         let is_stopping = port == Port::Client && self.service.view().is_stopping();
         if let Some(activity) = closed.as_deref().or(is_stopping.then_some("stopping")) {
             admitted = admitted.and(Err(not_serving(activity)));
-        }
-        if port == Port::Peer && admitted.is_ok() {
-            admitted = self.peers.admit(&theirs).await.map_err(ConnectionError::Pins)?;
         }
         let response = Hello { purpose: theirs.purpose, ..ours };
         if let Err(refused) = admitted {

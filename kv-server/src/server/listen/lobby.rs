@@ -69,7 +69,9 @@ impl Lobby {
     /// Returns whether the node stays closed until an operator acts.
     #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "only etcd's requests wait"))]
     pub(super) async fn awaits_operator(&self) -> bool {
-        seeking::is_standing_by(&self.progress) || self.cluster_awaits_auth().await
+        let is_superseded =
+            self.node.get().is_some_and(|it| it.service.view().client_gate().is_superseded());
+        is_superseded || seeking::is_standing_by(&self.progress) || self.cluster_awaits_auth().await
     }
 
     /// Records a failure to accept a connection.

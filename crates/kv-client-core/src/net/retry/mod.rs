@@ -36,6 +36,7 @@ mod verdict;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_types::takeover::TakeoverRequest;
 use kv_types::{
     AdminRequest, BackupRequest, Fault, ManageRequest, ManageResponse, OLDEST_VERSION, Request,
     Resource, Response, TTL_VERSION, WriteOperation, WriteRequest, ttl::Ttls,
@@ -246,7 +247,12 @@ pub(crate) async fn manage(
     deadline: Deadline,
 ) -> Result<ManageResponse> {
     let mut call = Call::new(directory, Lane::Stale, deadline);
-    (call.is_write, call.is_idempotent) = (matches!(request, ManageRequest::ChangeLimits(_)), true);
+    call.is_idempotent = true;
+    call.is_write = matches!(
+        request,
+        ManageRequest::ChangeLimits(_)
+            | ManageRequest::Takeover(TakeoverRequest::Start { .. } | TakeoverRequest::Rejoin(_))
+    );
     // The others wait for further nodes, which would take as long again at the next endpoint.
     if !matches!(request, ManageRequest::Limits | ManageRequest::CreatedLeases { .. }) {
         call.attempt_limit = deadline.attempt;

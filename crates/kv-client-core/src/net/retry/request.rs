@@ -124,10 +124,14 @@ impl Retried for ManageRequest {
     }
 
     fn version(&self) -> u16 {
-        if matches!(self, Self::CreatedLeases { .. }) {
-            kv_types::TTL_VERSION
-        } else {
-            TYPED_VERSION
+        match self {
+            Self::Limits
+            | Self::LimitUsage
+            | Self::ChangeLimits(_)
+            | Self::Survey(_)
+            | Self::Disconnect { .. } => TYPED_VERSION,
+            Self::CreatedLeases { .. } => kv_types::TTL_VERSION,
+            Self::Takeover(_) => kv_types::TAKEOVER_VERSION,
         }
     }
 

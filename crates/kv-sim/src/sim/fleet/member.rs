@@ -362,6 +362,7 @@ impl Fleet {
                 started: committed.nodes().keys().copied().collect(),
                 running: committed.nodes().keys().copied().filter(|id| is_running(*id)).collect(),
                 admits_standbys: true,
+                takeovers: Default::default(),
                 is_pristine: status.term == Term(0),
                 etcd_import: None,
                 etcd_origin: Default::default(),

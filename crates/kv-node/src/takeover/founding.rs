@@ -1,0 +1,179 @@
+//! Checks that the quorum is lost, and starts a generation.
+//!
+//! Every survivor probes the network for itself: once for the plan, and again after the operator has confirmed it. The takeover is
+//! decided when the source has recorded it, and needs no client from then on.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use kv_replica::takeover::{Fork, Standing, Transition, choose_source, find_electable};
+use kv_types::{
+    Growing,
+    takeover::{TakeoverPlan, TakeoverResponse},
+};
+use raft_core::{NodeId, Voters};
+use tokio::time::Instant;
+
+use super::{
+    Obstacle, Takeovers,
+    query::{CONNECT_TIMEOUT, Query, Survey},
+};
+use crate::base::read_request::ReadRequest;
+
+/// The time for which a source may restart. A second run would otherwise count it as lost, and choose another.
+const PLEDGE_TIME: Duration = Duration::from_secs(30);
+
+impl Takeovers {
+    /// Returns what a takeover by the `named` members would do.
+    pub(super) async fn plan(&self, named: &[String]) -> Result<TakeoverResponse, Obstacle> {
+        let mut voters = named.iter().map(|it| self.find(it)).collect::<Result<_, _>>()?;
+        let Some(survey) = self.find_survivors(&voters, None).await? else {
+            return Ok(TakeoverResponse::Done);
+        };
+        let survivors = Vec::from_iter(survey.values().flatten());
+        check_survived(&survey, &voters).map_err(Obstacle::Permanent)?;
+        if voters.is_empty() {
+            voters.extend(survivors.iter().map(|it| it.id));
+        }
+        Ok(TakeoverResponse::Plan(Growing(TakeoverPlan {
+            source: choose_source(&survivors).map_err(Obstacle::Permanent)?.id.get(),
+            voters: voters.into_iter().map(NodeId::get).collect(),
+            members: survey
+                .into_iter()
+                .map(|(id, it)| self.describe(id, it.map(|it| it.data)))
+                .collect(),
+        })))
+    }
+
+    /// Passes a confirmed plan to its source.
+    pub(super) async fn start(&self, source: u64, voters: Vec<u64>) -> Result<(), Obstacle> {
+        if source == self.local.node() {
+            return self.found(&voters).await;
+        }
+        self.ask(source, &Query::Found(voters)).await.map_err(|it| it.at(source))
+    }
+
+    /// Starts a generation from the log of this node.
+    pub(super) async fn found(&self, voters: &[u64]) -> Result<(), Obstacle> {
+        let voters =
+            voters.iter().copied().filter_map(NodeId::new).chain([self.local.id]).collect();
+        let Some(survey) = self.find_survivors(&voters, Some(self.local.id)).await? else {
+            return Ok(());
+        };
+        let survivors = Vec::from_iter(survey.values().flatten());
+        // If this is a retry, they may be restarting.
+        check_survived(&survey, &voters).map_err(Obstacle::Transient)?;
+        let source = choose_source(&survivors).map_err(Obstacle::Permanent)?;
+        if source.id != self.local.id {
+            return Err(Obstacle::Permanent(format!(
+                "the survivors have changed, and node {} would be the source: run the command again",
+                source.id
+            )));
+        }
+        self.leave(Transition::Found(
+            Fork::new(source, &survivors, kv_runtime::unix_time()),
+            voters,
+        ))
+        .await
+    }
+
+    /// Has all members probe the network. Returns `None` if `voters` have already taken over.
+    async fn find_survivors(
+        &self,
+        voters: &BTreeSet<NodeId>,
+        pledge_to: Option<NodeId>,
+    ) -> Result<Option<Survey>, Obstacle> {
+        let generation = self.local.hello.generation;
+        let mut survey = match self.survey(&Query::Probe { pledge_to }, self.probe(pledge_to)).await
+        {
+            Ok(survey) => survey,
+            Err(obstacle) => {
+                let is_done = generation > 0
+                    && self.reaches_leader().await
+                    && *self.cluster.current().membership().voters()
+                        == Voters::Uniform(voters.clone());
+                return if is_done { Ok(None) } else { Err(obstacle) };
+            }
+        };
+        for node in survey.values_mut() {
+            if node.as_ref().is_ok_and(|it| it.is_superseded() || it.data.generation != generation)
+            {
+                *node = Err("an earlier takeover has separated it from this node".to_owned());
+            }
+        }
+        Ok(Some(survey))
+    }
+
+    /// Returns the standing of this node, unless it can reach a leader or a quorum, or supports another source.
+    pub(super) async fn probe(&self, pledge_to: Option<NodeId>) -> Result<Standing, Obstacle> {
+        let (id, (reaches_leader, survey)) =
+            (self.local.id, tokio::join!(self.reaches_leader(), self.standings()));
+        if reaches_leader {
+            return Err(Obstacle::Permanent(format!(
+                "node {id} can reach a leader, so no takeover is needed; `kvctl members switch` moves the votes without a loss"
+            )));
+        }
+        let survey = survey?;
+        let nodes = Vec::from_iter(survey.values().flatten());
+        // A leader that has lost its quorum is about to step down.
+        if let Some(leader) = nodes.iter().find(|it| it.is_leader) {
+            return Err(Obstacle::Transient(format!(
+                "node {id} can reach the leader, node {}",
+                leader.id
+            )));
+        }
+        if let Some(candidate) = find_electable(&nodes) {
+            return Err(Obstacle::Transient(format!(
+                "node {id} can reach a quorum, which could elect node {candidate}"
+            )));
+        }
+        self.pledge(pledge_to, &survey)?;
+        self.standing(&self.local.takeovers.lineage).await
+    }
+
+    /// Supports the source `to` for a while. For a plan, only checks that it would not miss the supported source.
+    fn pledge(&self, to: Option<NodeId>, survey: &Survey) -> Result<(), Obstacle> {
+        let (mut pledge, now) = (self.pledge.lock(), Instant::now());
+        if let Some((source, until)) = *pledge
+            && now < until
+            && to.map_or(!matches!(survey.get(&source), Some(Ok(_))), |to| to != source)
+        {
+            return Err(Obstacle::Transient(format!("node {source} has begun a takeover")));
+        }
+        *pledge = to.map(|to| (to, now + PLEDGE_TIME)).or(*pledge);
+        Ok(())
+    }
+
+    /// Returns whether a linearizable read succeeds. A standby remembers its last leader for good, so that proves nothing.
+    pub(super) async fn reaches_leader(&self) -> bool {
+        self.dispatcher
+            .read_internal(ReadRequest::Members, Instant::now() + CONNECT_TIMEOUT)
+            .await
+            .is_ok()
+    }
+
+    /// Returns the member with this id or name.
+    fn find(&self, member: &str) -> Result<NodeId, Obstacle> {
+        let cluster = self.cluster.current();
+        let members = cluster.membership();
+        let by_id = member.parse().ok().and_then(NodeId::new).filter(|id| members.contains(*id));
+        let by_name =
+            members.attributes().iter().filter(|(_, it)| it.name == member).map(|(id, _)| *id);
+        match (by_id, &*Vec::from_iter(by_name)) {
+            (Some(id), _) | (None, &[id]) => Ok(id),
+            (None, []) => {
+                Err(Obstacle::Permanent(format!("no member has the id or name {member:?}")))
+            }
+            (None, _) => {
+                Err(Obstacle::Permanent(format!("several members have the name {member:?}")))
+            }
+        }
+    }
+}
+
+fn check_survived(survey: &Survey, voters: &BTreeSet<NodeId>) -> Result<(), String> {
+    voters.iter().try_for_each(|id| match survey.get(id) {
+        Some(Ok(_)) => Ok(()),
+        Some(Err(reason)) => Err(format!("node {id} is not among the survivors: {reason}")),
+        None => Err(format!("node {id} is not a member")),
+    })
+}

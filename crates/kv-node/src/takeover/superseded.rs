@@ -1,0 +1,125 @@
+//! The return of superseded nodes. They serve no client, so a node of the cluster relays the operator's requests.
+
+use std::{future::ready, io};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use kv_net::{Connector, Io};
+use kv_replica::takeover::{Lineage, Standing, Transition};
+use kv_runtime::spawn_blocking;
+use kv_state::{Reads, StateReader};
+use kv_types::{
+    Consistency, Fault, Growing, KeyRange, Outcome, Projection, RangeRequest, Response,
+    WatchRequest,
+    takeover::{MemberReport, SupersededRead},
+};
+
+use super::{
+    Obstacle, Takeovers,
+    query::{Failure, Query},
+};
+
+/// The connector of a superseded node. It has applied entries that may never have been committed, and must not pass them on.
+#[derive(Debug)]
+pub(crate) struct Isolated;
+
+impl Connector for Isolated {
+    fn connect(&self, _address: &str) -> BoxFuture<'static, io::Result<Io>> {
+        Box::pin(ready(Err(io::Error::other("this node is superseded"))))
+    }
+}
+
+impl Takeovers {
+    /// Lists the members that are superseded, or may be.
+    pub(super) async fn list_superseded(&self) -> Result<Vec<Growing<MemberReport>>, Obstacle> {
+        let describe = |(id, standing): (_, Result<Standing, String>)| {
+            let data = match standing {
+                Ok(it) if it.is_superseded() && it.is_intact => Ok(it.data),
+                Ok(it) if it.is_superseded() => Err("its data is damaged".to_owned()),
+                Ok(it) if it.data.generation == self.local.hello.generation => return None,
+                Ok(_) => Err("it has begun a takeover that has not succeeded".to_owned()),
+                Err(reason) => Err(reason),
+            };
+            Some(self.describe(id, data))
+        };
+        Ok(self.standings().await?.into_iter().filter_map(describe).collect())
+    }
+
+    pub(super) async fn read_from(
+        &self,
+        node: u64,
+        read: SupersededRead,
+    ) -> Result<Outcome<Response>, Obstacle> {
+        let reply = self.exchange(node, &Query::Read(read)).await.map_err(|it| it.at(node))?;
+        postcard::from_bytes(&reply).map_err(|error| Failure::no_reply(node, error).at(node))
+    }
+
+    pub(super) async fn read(&self, read: SupersededRead) -> Outcome<Response> {
+        let (node, state) = (self.local.node(), self.state.clone());
+        if !self.local.client_gate.is_superseded() {
+            return Err(Fault::BadInput { reason: format!("node {node} is not superseded") });
+        }
+        spawn_blocking(move || read_page(&state, read))
+            .await
+            .unwrap_or(Err(Fault::ShuttingDown { node }))
+    }
+
+    /// Makes `node` rejoin.
+    pub(super) async fn invite(&self, node: u64) -> Result<(), Obstacle> {
+        if !self.reaches_leader().await {
+            return Err(Obstacle::Transient(format!(
+                "the cluster has no leader, so the data of node {node} may still be needed"
+            )));
+        }
+        self.ask(node, &Query::Rejoin(self.local.takeovers.lineage.clone()))
+            .await
+            .map_err(|it| it.at(node))
+    }
+
+    pub(super) async fn rejoin(&self, lineage: Lineage) -> Result<(), Obstacle> {
+        let (own, generation) = (&self.local.takeovers, lineage.generation());
+        match own.successor() {
+            // The node may have voted in the generations that it has been in.
+            Some(_) if !own.lineage.includes(generation) => {
+                self.leave(Transition::Rejoin(lineage)).await
+            }
+            None if own.lineage.generation() == generation => Ok(()),
+            Some(_) | None => Err(Obstacle::Permanent(format!(
+                "this cluster has not superseded node {}",
+                self.local.id
+            ))),
+        }
+    }
+}
+
+fn read_page(state: &StateReader, read: SupersededRead) -> Outcome<Response> {
+    match read {
+        SupersededRead::Changes(after) => {
+            let request = WatchRequest {
+                ranges: vec![KeyRange::prefix("")],
+                after,
+                previous: true,
+                wait_ms: 0,
+            };
+            Reads(state).changes_until(&request, None, None)
+        }
+        SupersededRead::Keys { revision, start, values_after } => {
+            let request = RangeRequest {
+                range: KeyRange { start, end: None },
+                limit: None,
+                reverse: false,
+                projection: Projection::KeyValues,
+                revision: Some(revision),
+                consistency: Consistency::stale(None),
+            };
+            let mut page = Reads(state).range_until(&request, None)?;
+            if let Response::Page { items, .. } = &mut page {
+                items
+                    .iter_mut()
+                    .filter(|it| it.mod_revision <= values_after)
+                    .for_each(|it| it.value = Bytes::new());
+            }
+            Ok(page)
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! [`Standing`]: the state of one node, and the decisions of a takeover that follow from it.
+
+use std::{cmp::Reverse, collections::BTreeSet};
+
+use kv_state::level::Level;
+use kv_types::takeover::DataReport;
+use raft_core::{LogIndex, LogPos, NodeId, Quarantine, RoleKind, Term};
+use serde::{Deserialize, Serialize};
+
+use super::{Lineage, Notice, Record, Transition};
+use crate::{Consensus, membership::voter_sets};
+
+/// What a takeover needs to know about a node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Standing {
+    /// Its id.
+    pub id: NodeId,
+    /// The latest generation that it knows of.
+    pub notice: Notice,
+    /// Its data. The driver adds the times.
+    pub data: DataReport,
+    /// Whether it takes itself for the leader.
+    pub is_leader: bool,
+    /// Whether it can apply its whole log.
+    pub is_intact: bool,
+    /// Any other reason why it cannot be the source, as a predicate.
+    unfitness: Option<String>,
+    pub(super) storage_id: u128,
+    /// The storage ids that it knows, including its own.
+    pub(super) members: BTreeSet<u128>,
+    pub(super) term: Term,
+    /// The voters of its latest membership: two sets if that is joint, and none if it has no membership.
+    voters: Vec<BTreeSet<NodeId>>,
+    /// In quarantine, the position that a candidate's log must reach.
+    lost_end: Option<LogPos>,
+}
+
+impl Standing {
+    /// Describes a running node. `peer` is the lineage of the node that asks.
+    #[must_use]
+    pub fn of<W>(
+        consensus: &Consensus<W>,
+        storage_id: u128,
+        record: &Record,
+        peer: &Lineage,
+    ) -> Self {
+        let (status, core) = (consensus.status(), consensus.core().status());
+        let (last, applied) = (core.last, status.applied);
+        let agrees =
+            |end: LogPos| end.term == last.term || consensus.has_committed(end) == Some(true);
+        let unfitness = [
+            (!core.membership.contains(core.id), "is not a member according to its own log"),
+            (status.space.is_some(), "has a full disk"),
+            (applied.level < Level::FIVE, "is below feature level 5"),
+        ];
+        let known = core.membership.nodes().values().filter_map(|it| it.storage_id);
+        Self {
+            id: core.id,
+            notice: record.notice(last.term),
+            data: DataReport {
+                generation: record.lineage.generation(),
+                log_end: (last.term.0, last.index.0),
+                revision: applied.revision,
+                oldest_revision: applied.oldest_revision,
+                shared_revision: record
+                    .successor()
+                    .map(|_| record.lineage.shared_revision(peer, agrees)),
+                ..DataReport::default()
+            },
+            is_leader: core.role == RoleKind::Leader,
+            is_intact: status.damage.is_none()
+                && !status.is_stalled
+                && applied.index >= core.base.index,
+            unfitness: unfitness.iter().find(|it| it.0).map(|it| it.1.to_owned()),
+            storage_id,
+            members: known.chain([storage_id]).collect(),
+            term: core.ballot.term,
+            voters: voter_sets(core.membership),
+            lost_end: core.quarantine.map(|quarantine| match quarantine {
+                Quarantine::Until(index) => LogPos { term: core.ballot.term, index },
+                Quarantine::After(term) => LogPos { term, index: LogIndex(u64::MAX) },
+            }),
+        }
+    }
+
+    pub(super) const fn last(&self) -> LogPos {
+        LogPos { term: Term(self.data.log_end.0), index: LogIndex(self.data.log_end.1) }
+    }
+
+    /// Returns whether a later generation has superseded the node.
+    #[must_use]
+    pub const fn is_superseded(&self) -> bool {
+        self.data.shared_revision.is_some()
+    }
+
+    /// Returns what the node has to do when it learns of another generation, if anything.
+    #[must_use]
+    pub fn react(&self, notice: &Notice) -> Option<Transition> {
+        let (own, theirs) = (&self.notice.lineage, &notice.lineage);
+        if self.is_superseded() || own.includes(theirs.generation()) {
+            return None;
+        }
+        let is_empty = self.voters.is_empty() && self.last() == LogPos::default();
+        let fork = theirs.fork_from(own).filter(|it| it.survivors.contains(&self.storage_id));
+        if is_empty || fork.is_some_and(|it| self.last() <= it.last) {
+            return Some(Transition::Follow(theirs.clone()));
+        }
+        let is_related = theirs.beyond(own).iter().any(|it| !it.members.is_disjoint(&self.members));
+        // Of two takeovers that have both succeeded, the later one is the operator's last word.
+        let yields = !self.notice.is_established || theirs.generation() > own.generation();
+        (is_related && notice.is_established && yields)
+            .then(|| Transition::Superseded(theirs.clone()))
+    }
+
+    fn unfitness(&self) -> Option<&str> {
+        self.unfitness.as_deref().or((!self.is_intact).then_some("has damaged or stalled storage"))
+    }
+}
+
+/// Returns one of `nodes` that the others could elect.
+///
+/// Counting voters is not enough. During a membership change, a node may have a quorum by its own log, but never get those votes.
+#[must_use]
+pub fn find_electable(nodes: &[&Standing]) -> Option<NodeId> {
+    let can_win = |candidate: &Standing| {
+        let grants = |it: &Standing| {
+            it.data.generation == candidate.data.generation
+                && it.last().max(it.lost_end.unwrap_or_default()) <= candidate.last()
+        };
+        let has_majority = |set: &BTreeSet<NodeId>| {
+            2 * nodes
+                .iter()
+                .filter(|it| set.contains(&it.id) && !it.is_superseded() && grants(it))
+                .count()
+                > set.len()
+        };
+        candidate.lost_end.is_none()
+            && candidate.voters.iter().any(|set| set.contains(&candidate.id))
+            && candidate.voters.iter().all(has_majority)
+    };
+    nodes.iter().find(|it| can_win(it)).map(|it| it.id)
+}
+
+/// Returns the survivor with the most recent log. Concurrent runs agree on it, whichever voters they name.
+///
+/// # Errors
+/// That node cannot be the source. Taking older data is the operator's decision.
+pub fn choose_source<'a>(survivors: &[&'a Standing]) -> Result<&'a Standing, String> {
+    let rank = |it: &&&Standing| (it.last(), it.unfitness().is_none(), Reverse(it.id));
+    let source = survivors.iter().max_by_key(rank).ok_or("no node has survived")?;
+    source.unfitness().map_or(Ok(source), |unfitness| {
+        Err(format!(
+            "node {} has the most recent data, but {unfitness}: stop it to do without that data, or see `kv-server recover --help`",
+            source.id
+        ))
+    })
+}

@@ -1,0 +1,101 @@
+//! The operator's requests for a takeover, and for the return of the nodes that it has superseded.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::{Growing, Response};
+
+/// The argument of [`ManageRequest::Takeover`](crate::ManageRequest::Takeover).
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum TakeoverRequest {
+    /// Checks that a takeover is possible, and changes nothing.
+    Plan {
+        /// The ids or names of the new voters; none for all survivors.
+        #[serde(deserialize_with = "crate::decode_budget::counted")]
+        voters: Vec<String>,
+    },
+    /// Carries out a plan, if it still holds.
+    Start {
+        /// The survivor with the most recent data.
+        source: u64,
+        /// The new voters, including `source`.
+        #[serde(deserialize_with = "crate::decode_budget::counted")]
+        voters: Vec<u64>,
+    },
+    /// Lists the members that are superseded, and those that do not respond.
+    ListSuperseded,
+    /// Reads from the superseded member with this id.
+    Read(u64, SupersededRead),
+    /// Makes the superseded member with this id discard its data, and follow the cluster.
+    Rejoin(u64),
+}
+
+/// A read of one page from a superseded node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum SupersededRead {
+    /// The changes after this revision, with their previous values.
+    Changes(u64),
+    /// The keys at a revision.
+    Keys {
+        /// The revision.
+        revision: u64,
+        /// The first key.
+        start: Bytes,
+        /// Values that were written up to this revision are left empty.
+        values_after: u64,
+    },
+}
+
+/// The response to a [`TakeoverRequest`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum TakeoverResponse {
+    /// The request has been accepted, or had taken effect before.
+    Done,
+    /// A takeover is possible.
+    Plan(Growing<TakeoverPlan>),
+    /// The members in question.
+    Members(Vec<Growing<MemberReport>>),
+    /// The result of a read.
+    Page(Response),
+}
+
+/// What a takeover would do.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TakeoverPlan {
+    /// The survivor with the most recent data.
+    pub source: u64,
+    /// The new voters.
+    pub voters: Vec<u64>,
+    /// All members.
+    pub members: Vec<Growing<MemberReport>>,
+}
+
+/// A member, and its data.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MemberReport {
+    /// Its id.
+    pub id: u64,
+    /// Its name, which may be empty.
+    pub name: String,
+    /// Its data, or the reason why that is not available.
+    pub data: Result<Growing<DataReport>, String>,
+}
+
+/// How far the data of a node reaches.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct DataReport {
+    /// The generation of the cluster that it belongs to.
+    pub generation: u64,
+    /// The term and the index of the last log entry.
+    pub log_end: (u64, u64),
+    /// The applied revision.
+    pub revision: u64,
+    /// The Unix time of that revision in milliseconds; 0 if it is not known.
+    pub written_ms: u64,
+    /// The oldest revision that can be read.
+    pub oldest_revision: u64,
+    /// The node has every write that was acknowledged more than this many milliseconds ago. Unknown after a restart.
+    pub age_ms: Option<u64>,
+    /// If the node is superseded, the revision up to which the cluster has all of its writes.
+    pub shared_revision: Option<u64>,
+}
