@@ -41,5 +41,6 @@ mod sockets;
 mod stalls;
 mod starting;
 mod switches;
+mod takeovers;
 mod tenants;
 mod watchers;

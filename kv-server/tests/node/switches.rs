@@ -9,15 +9,15 @@ use tokio::time::{Instant, sleep};
 
 use crate::secured::Secured;
 
-const FIRST: [u64; 3] = [1, 2, 3];
-const SECOND: [u64; 3] = [4, 5, 6];
+pub(crate) const FIRST: [u64; 3] = [1, 2, 3];
+pub(crate) const SECOND: [u64; 3] = [4, 5, 6];
 
-async fn voters(kv: &Client) -> Vec<u64> {
+pub(crate) async fn voters(kv: &Client) -> Vec<u64> {
     let members = kv.cluster().members().await.unwrap().members;
     members.iter().filter(|it| it.voter).map(|it| it.id).collect()
 }
 
-fn run(test: impl AsyncFnOnce(&Cluster, Client)) {
+pub(crate) fn run(test: impl AsyncFnOnce(&Cluster, Client)) {
     Setup::nodes(6).run(async |cluster| {
         eventually(async || cluster.client().cluster().switch(&FIRST).await).await;
         sleep(Duration::from_secs(1)).await;

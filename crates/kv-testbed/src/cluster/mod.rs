@@ -3,7 +3,7 @@
 mod setup;
 
 use std::{
-    cell::{LazyCell, Ref, RefCell},
+    cell::{Cell, LazyCell, Ref, RefCell},
     collections::{BTreeMap, BTreeSet},
     fmt::Debug,
     fs,
@@ -12,7 +12,7 @@ use std::{
 };
 
 use etcd_wire::client::Channel;
-use futures::future::join_all;
+use futures::{FutureExt as _, future::join_all};
 use kv_client_core::{Client, ClientBuilder};
 use kv_net::{Connector, Io, tls::TlsConnector};
 use kv_node::parts::NodeParts;
@@ -138,6 +138,32 @@ impl Cluster {
         let machine = self.machines.borrow()[&id].clone();
         let node = self.launch(id, machine).await;
         assert!(self.running.borrow_mut().insert(id, node).is_none(), "node {id} was running");
+    }
+
+    /// Restarts the nodes that a takeover has stopped, as `kv-server run` does.
+    pub async fn resume(&self) {
+        let resume = async |id: u64| {
+            assert!(
+                self.exit(id).await.is_err_and(|it| it.is_mended_by_restart()),
+                "node {id} has failed"
+            );
+            self.restart(id).await;
+        };
+        let stopped =
+            self.ids().into_iter().filter(|id| self.parts(*id).local.lifecycle.is_restarting());
+        join_all(stopped.map(resume)).await;
+    }
+
+    /// Keeps [resuming](Self::resume) nodes until `work` has completed, which must not stop or start any.
+    pub async fn supervise<T>(&self, work: impl Future<Output = T>) -> T {
+        let is_done = Cell::new(false);
+        let supervisor = async {
+            while !is_done.get() {
+                sleep(POLL).await;
+                self.resume().await;
+            }
+        };
+        tokio::join!(work.inspect(|_| is_done.set(true)), supervisor).0
     }
 
     /// Runs a second instance of a node on another host, from an image of its disk, until it exits.

@@ -166,7 +166,7 @@ async fn demote(world: &World<'_>, id: u64) {
     .await;
 }
 
-async fn crash(world: &World<'_>, ids: &[u64]) {
+pub(super) async fn crash(world: &World<'_>, ids: &[u64]) {
     let cluster = world.cluster;
     for &id in ids {
         if random().chance(500) {

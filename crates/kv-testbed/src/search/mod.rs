@@ -14,6 +14,7 @@
 //! | a tenant that floods, scans, leaks connections or stops reading disturbs no other | `tenant` |
 //! | a call that is dropped or not polled holds up no other, and an awaited watch has started | `careless` |
 //! | a switch happens completely or not at all, and like a preferred leader fails no request | `sites` |
+//! | after a takeover, every acknowledged write is present or listed as lost, and all nodes end up in one cluster | `takeover` |
 //! | an unused token expires | `tokens` |
 //! | no request fails without a fault, and no election occurs without an event | `world` |
 //! | each node serves again, all converge, and leases, memory, connections, tasks and the usage of limits return to their starting values | `accounts` |
@@ -31,6 +32,7 @@ mod permissions;
 mod plan;
 mod rejections;
 mod sites;
+mod takeover;
 mod tenant;
 mod tokens;
 mod traffic;
@@ -105,6 +107,10 @@ async fn explore(cluster: &Cluster, plan: Plan) -> Report {
         let log: String = cluster.ids().into_iter().map(|id| cluster.log(id)).collect();
         let error = log.lines().find(|line| line.starts_with("ERROR"));
         assert_eq!(error, None, "a healthy node has logged an error");
+    }
+    // The only survivor might have the damage.
+    if plan.has_takeover && !world.counts.borrow().contains_key("damaged tables") {
+        timeout(ROUND_MAX, takeover::run(world)).await.expect("the takeover ends");
     }
     Report { counts: world.counts.take(), fingerprint: fingerprint() }
 }

@@ -24,6 +24,8 @@ pub struct Plan {
     pub(super) nodes: u64,
     /// Whether half of the nodes are standbys, and switches and priorities are among the events.
     pub(super) has_sites: bool,
+    /// Whether the run ends with the loss of a majority.
+    pub(super) has_takeover: bool,
     pub(super) disturbance: Disturbance,
     pub(super) links: Links,
     pub(super) sync_time: Duration,
@@ -89,6 +91,7 @@ impl Plan {
         let plan = Self {
             nodes,
             has_sites: false,
+            has_takeover: false,
             disturbance,
             links: Links {
                 latency: ms(*random.pick(&[0, 1, 1, 10])),
@@ -128,10 +131,17 @@ impl Plan {
             },
         };
         // Over full links, a standby never catches up.
-        if disturbance == Disturbance::None || is_saturated || !random.chance(300) {
+        if disturbance == Disturbance::None || is_saturated {
             return plan;
         }
-        Self { has_sites: true, nodes: *random.pick(&[4, 6]), ..plan }
+        let has_sites = random.chance(300);
+        let nodes = if has_sites { *random.pick(&[4, 6]) } else { nodes };
+        Self {
+            has_sites,
+            nodes,
+            has_takeover: has_sites || nodes > 1 && random.chance(200),
+            ..plan
+        }
     }
 
     /// Returns whether nothing delays a request: neither an event nor a full link.

@@ -147,11 +147,20 @@ impl<'a> World<'a> {
         builder.connect_lazily().expect("the addresses are valid")
     }
 
+    /// Like [`root`](Self::root), for a client that uses only `nodes`.
+    pub(super) fn root_of(&self, nodes: &[u64]) -> Client {
+        self.builder_of("root", nodes)
+            .discover(false)
+            .connect_lazily()
+            .expect("the addresses are valid")
+    }
+
     fn builder(&self, user: &str) -> ClientBuilder {
-        let builder = self
-            .cluster
-            .client_builder(&Vec::from_iter(1..=self.plan.nodes))
-            .allow_plaintext_secrets(true);
+        self.builder_of(user, &Vec::from_iter(1..=self.plan.nodes))
+    }
+
+    fn builder_of(&self, user: &str, nodes: &[u64]) -> ClientBuilder {
+        let builder = self.cluster.client_builder(nodes).allow_plaintext_secrets(true);
         if self.plan.has_users {
             builder.credentials(Credentials::password(user, KEY))
         } else {

@@ -1,0 +1,407 @@
+//! Takeovers, and the return of the lost nodes. The comments name the reports on other systems that a test stems from.
+
+use std::time::Duration;
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use kv_client::{Client, ErrorKind, prefix};
+use kv_test_client::{FrontEnd, Op, Session};
+use kv_testbed::{Cluster, Links, Setup, client_addr, eventually, peer_addr, until};
+use tokio::time::{Instant, sleep};
+
+use crate::secured::Secured;
+use crate::switches::{FIRST, SECOND, run, voters};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+fn kill(cluster: &Cluster, ids: &[u64]) {
+    ids.iter().for_each(|id| cluster.kill(*id));
+}
+
+async fn restart(cluster: &Cluster, ids: &[u64]) {
+    cluster.network().heal();
+    futures::future::join_all(ids.iter().map(|id| cluster.restart(*id))).await;
+}
+
+async fn try_take_over(kv: &Client, named: &[u64]) -> kv_client::Result<()> {
+    let Some(plan) = kv.plan_takeover(named.iter().map(u64::to_string).collect()).await? else {
+        return Ok(());
+    };
+    kv.take_over(&plan).await.map(drop)
+}
+
+/// Takes over through the node `via`, and returns its client.
+async fn take_over(cluster: &Cluster, via: u64, named: &[u64]) -> Client {
+    let kv = cluster.client_of(via).with_timeout(MINUTE);
+    cluster.supervise(try_take_over(&kv, named)).await.unwrap();
+    kv
+}
+
+async fn assert_refused(kv: &Client, named: &[u64], reason: &str) {
+    let error = try_take_over(kv, named).await.unwrap_err();
+    assert!(error.kind() == ErrorKind::Refused && error.to_string().contains(reason), "{error}");
+}
+
+/// Returns the lost writes of the nodes `ids`, and lets those rejoin.
+async fn readmit(cluster: &Cluster, kv: &Client, ids: &[u64]) -> Vec<String> {
+    let steps = async {
+        let members = eventually(async || {
+            let members = kv.superseded().await.unwrap();
+            if members.iter().filter(|it| it.data.is_ok()).map(|it| &it.id).eq(ids) {
+                Ok(members)
+            } else {
+                Err(members)
+            }
+        });
+        let lost = kv.lost_writes(&members.await).map_ok(|it| match it.now {
+            Some(now) => format!("{}={}", it.key.escape_ascii(), now.value.escape_ascii()),
+            None => format!("-{}", it.key.escape_ascii()),
+        });
+        let lost = lost.try_collect().await.unwrap();
+        // The second request stands for a retry.
+        for id in ids.iter().chain(ids) {
+            kv.rejoin(*id).await.unwrap();
+        }
+        lost
+    };
+    let lost = cluster.supervise(steps).await;
+    cluster.converged().await;
+    lost
+}
+
+/// Runs a takeover until node 4 has recorded it, and kills that node.
+async fn crash_source(cluster: &Cluster) {
+    let kv = cluster.client_of(5);
+    tokio::select! {
+        biased;
+        () = until("the source stops", async || cluster.parts(4).local.lifecycle.is_restarting()) => cluster.kill(4),
+        result = try_take_over(&kv, &[]) => panic!("{result:?}"),
+    }
+}
+
+/// etcd 13213: a learner cannot force a new cluster. Consul 2782 and 8964: the tools need a leader, or stopped servers.
+#[test]
+fn standbys_take_over_and_the_old_site_returns() {
+    Secured::run(6, async |secured| {
+        let (cluster, kv) = (secured.cluster, secured.client("alice"));
+        cluster
+            .network()
+            .set_links(Links { latency: Duration::from_millis(15), ..Links::default() });
+        eventually(async || kv.cluster().switch(&FIRST).await).await;
+        let lease = kv.lease(MINUTE).await.unwrap();
+        kv.put("leased", "").lease(&lease).await.unwrap();
+        kv.put("old", "").await.unwrap();
+        cluster.converged().await;
+        let watch = kv.watch(prefix("")).await.unwrap();
+        cluster.partition(&FIRST);
+        kv.put("lost", "1").await.unwrap();
+        kv.delete("old").await.unwrap();
+        let (revision, term) =
+            (kv.put("lost", "2").await.unwrap().revision, cluster.parts(1).consensus.role().term);
+        kill(cluster, &FIRST);
+
+        assert_eq!(
+            try_take_over(&secured.client("ci"), &[]).await.unwrap_err().kind(),
+            ErrorKind::Denied
+        );
+        let began = Instant::now();
+        cluster.supervise(try_take_over(&secured.client("alice"), &[])).await.unwrap();
+        assert!(began.elapsed() < Duration::from_secs(8), "{:?}", began.elapsed());
+        assert!(kv.put("new", "").await.unwrap().revision > revision);
+        assert_eq!(voters(&kv).await, SECOND);
+        assert!(cluster.parts(4).consensus.role().term.0 > term.0 + 1_000);
+        assert_eq!(kv.get("leased").await.unwrap().unwrap().lease, lease.id());
+        assert_eq!(
+            watch.collect::<Vec<_>>().await.pop().unwrap().unwrap_err().kind(),
+            ErrorKind::Compacted
+        );
+        for front_end in FrontEnd::APIS {
+            let mut session =
+                Session::connect(front_end, secured.connector(), cluster.endpoint(5)).await;
+            session.login("ci", "ci").await.unwrap();
+            session.run(Op::Put("app/key", 1)).await.unwrap();
+        }
+        try_take_over(&kv, &SECOND).await.unwrap();
+        assert!(SECOND.iter().any(|id| cluster.audit_log(*id).contains(r#""voters":[4,5,6]"#)));
+
+        restart(cluster, &FIRST).await;
+        assert_eq!(readmit(cluster, &kv, &FIRST).await, ["lost=1", "-old", "lost=2"]);
+        assert_eq!(voters(&kv).await, SECOND);
+        secured.while_busy(eventually(async || kv.cluster().switch(&FIRST).await)).await;
+    });
+}
+
+#[test]
+fn busy_cluster_refuses_and_is_not_disturbed() {
+    Secured::run(3, async |secured| {
+        let kv = secured.client("alice");
+        let attempts = async {
+            assert_refused(&kv, &[], "can reach a leader").await;
+            assert_refused(&kv, &FIRST, "can reach a leader").await;
+            assert_eq!(kv.superseded().await.unwrap(), []);
+            for id in FIRST {
+                drop(kv.rejoin(id).await);
+                assert!(!secured.cluster.parts(id).local.lifecycle.is_restarting());
+            }
+        };
+        secured.while_busy(attempts).await;
+    });
+}
+
+#[test]
+fn refused_if_only_another_survivor_reaches_the_voters() {
+    run(async |cluster, _kv| {
+        for id in FIRST {
+            cluster.network().cut(id, 4);
+        }
+        assert_refused(&cluster.client_of(4), &[4], "can reach a leader").await;
+    });
+}
+
+#[test]
+fn refused_while_a_quorum_responds_without_a_leader() {
+    run(async |cluster, _kv| {
+        cluster.kill(3);
+        cluster.network().cut(1, 2);
+        cluster.network().cut(2, 1);
+        sleep(MINUTE).await;
+        assert_refused(&cluster.client_of(4), &[], "can reach a quorum").await;
+    });
+}
+
+/// CockroachDB 93044: a plan has to be checked again when it is applied.
+#[test]
+fn plan_is_refused_once_the_voters_are_back() {
+    run(async |cluster, kv| {
+        kill(cluster, &FIRST);
+        let plan = kv.plan_takeover(Vec::new()).await.unwrap().unwrap();
+        restart(cluster, &FIRST).await;
+        assert_eq!(kv.take_over(&plan).await.unwrap_err().kind(), ErrorKind::Refused);
+        assert_eq!(voters(&kv).await, FIRST);
+    });
+}
+
+/// TiKV 14883: the recovery waits for a store that never reports. CockroachDB 75230: replicas that were left out linger.
+#[test]
+fn standby_that_is_down_is_left_out_until_it_rejoins() {
+    run(async |cluster, kv| {
+        kill(cluster, &[1, 2, 3, 6]);
+        assert_refused(&kv, &SECOND, "node 6 is not among the survivors").await;
+        assert_refused(&kv, &[7], "no member has the id or name").await;
+        assert_eq!(voters(&take_over(cluster, 4, &[]).await).await, [4, 5]);
+        restart(cluster, &[6]).await;
+        assert_eq!(readmit(cluster, &kv, &[6]).await, [""; 0]);
+    });
+}
+
+/// TiKV 18197: a replica that is not to vote takes part in the recovery.
+#[test]
+fn most_recent_data_is_taken_from_a_survivor_that_is_not_named() {
+    run(async |cluster, _kv| {
+        cluster.partition(&[4, 5]);
+        let revision = cluster.client_of(6).put("key", "").await.unwrap().revision;
+        cluster.client_of(6).get("key").await.unwrap();
+        kill(cluster, &[1, 2, 3, 4, 5]);
+        restart(cluster, &[4, 5]).await;
+        let kv = take_over(cluster, 4, &[4, 5]).await;
+        assert_eq!(voters(&kv).await, [4, 5]);
+        assert_eq!(kv.get("key").await.unwrap().unwrap().mod_revision, revision);
+    });
+}
+
+/// CockroachDB 74630 and 91388, etcd 12285: the log ends with a membership change that has not been applied.
+#[test]
+fn minority_takes_over_with_an_uncommitted_tail() {
+    Setup::nodes(3).run(async |cluster| {
+        let leader = cluster.leader().await;
+        let (kv, lost) = (
+            cluster.client_of(leader),
+            Vec::from_iter(FIRST.into_iter().filter(|id| *id != leader)),
+        );
+        kv.put("key", "committed").await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        cluster.partition(&[leader]);
+        let members = kv.cluster();
+        let (put, demotion) = tokio::join!(kv.put("key", "logged"), members.demote(lost[0]));
+        assert!(put.is_err() && demotion.is_err());
+        assert!(cluster.parts(leader).cluster.current().membership().is_joint());
+        assert_eq!(voters(&take_over(cluster, leader, &[]).await).await, [leader]);
+        assert_eq!(kv.get("key").await.unwrap().unwrap().value, "logged");
+        // It has the revision that the survivor gave to the other write.
+        cluster.client_of(lost[0]).put("key", "rival").await.unwrap();
+        cluster.network().heal();
+        assert_eq!(readmit(cluster, &kv, &lost).await, ["key=rival"]);
+    });
+}
+
+/// CockroachDB 74134: nodes that were declared dead are started again, and disturb the survivors.
+#[test]
+fn superseded_nodes_serve_nothing_even_after_a_restart_in_isolation() {
+    run(async |cluster, kv| {
+        eventually(async || kv.cluster().switch(&[1]).await).await;
+        cluster.converged().await;
+        cluster.partition(&FIRST);
+        let kv = take_over(cluster, 4, &[]).await;
+        // Node 1 has been removed, and hears of the takeover only from its old peers.
+        kv.cluster().remove(1).await.unwrap();
+        let term = cluster.parts(4).consensus.role().term;
+        cluster.network().heal();
+        SECOND.iter().for_each(|id| cluster.network().cut(1, *id));
+        cluster.supervise(sleep(Duration::from_secs(10))).await;
+        cluster.partition(&FIRST);
+        for id in FIRST {
+            cluster.kill(id);
+            cluster.restart(id).await;
+            let error = cluster.client_of(id).get("key").await.unwrap_err();
+            assert!(error.to_string().contains("superseded by a takeover"), "{error}");
+            assert!(!cluster.parts(id).consensus.is_leader());
+        }
+        assert_eq!(cluster.parts(4).consensus.role().term, term);
+    });
+}
+
+#[test]
+fn lost_writes_are_listed_although_the_old_site_has_compacted_them() {
+    run(async |cluster, kv| {
+        for key in ["deleted", "same"] {
+            kv.put(key, "").await.unwrap();
+        }
+        cluster.converged().await;
+        cluster.partition(&FIRST);
+        let (old, new) = (cluster.client_of(1), take_over(cluster, 4, &[]).await);
+        new.put("new", "").await.unwrap();
+        old.delete("deleted").await.unwrap();
+        old.put("lost", "1").await.unwrap();
+        old.compact(old.put("lost", "2").await.unwrap().revision).await.unwrap();
+        old.put("lost", "3").await.unwrap();
+        cluster.network().heal();
+        assert_eq!(readmit(cluster, &new, &FIRST).await, ["-deleted", "lost=2", "lost=3"]);
+    });
+}
+
+#[test]
+fn lost_delete_is_listed_although_it_exceeds_a_response() {
+    Setup::nodes(3).run(async |cluster| {
+        let keys = Vec::from_iter((10..30).map(|it| it.to_string()));
+        for key in &keys {
+            cluster.client().put(key, vec![0; 1_000_000]).await.unwrap();
+        }
+        cluster.converged().await;
+        cluster.partition(&[3]);
+        let kv = take_over(cluster, 3, &[]).await;
+        cluster.client_of(1).delete(prefix("")).await.unwrap();
+        cluster.network().heal();
+        assert_eq!(
+            readmit(cluster, &kv, &[1, 2]).await,
+            Vec::from_iter(keys.iter().map(|it| format!("-{it}")))
+        );
+    });
+}
+
+/// TiKV 15283: an interrupted recovery leaves state behind that blocks the next one.
+#[test]
+fn another_run_waits_for_a_crashed_source_and_then_does_without_it() {
+    run(async |cluster, kv| {
+        kill(cluster, &FIRST);
+        // Its generation is the higher one, but never elects a leader.
+        cluster.process(4).set_clock_ahead(60 * MINUTE);
+        crash_source(cluster).await;
+        assert_refused(&kv.with_timeout(MINUTE / 3), &[], "node 4 has begun a takeover").await;
+        take_over(cluster, 5, &[]).await.put("key", "").await.unwrap();
+        restart(cluster, &[4]).await;
+        assert_eq!(readmit(cluster, &cluster.client_of(5), &[4]).await, [""; 0]);
+        assert_eq!(voters(&kv).await, [5, 6]);
+    });
+}
+
+#[test]
+fn recorded_takeover_completes_without_its_client() {
+    run(async |cluster, kv| {
+        kill(cluster, &FIRST);
+        crash_source(cluster).await;
+        restart(cluster, &[4]).await;
+        assert_eq!(cluster.supervise(voters(&kv)).await, SECOND);
+    });
+}
+
+#[test]
+fn abandoned_takeover_does_not_stop_a_cluster_that_has_resumed() {
+    run(async |cluster, kv| {
+        kill(cluster, &FIRST);
+        crash_source(cluster).await;
+        restart(cluster, &FIRST).await;
+        kv.put("key", "").await.unwrap();
+        cluster.converged().await;
+        restart(cluster, &[4]).await;
+        cluster.supervise(sleep(MINUTE)).await;
+        assert_eq!(voters(&kv).await, FIRST);
+        assert_refused(&cluster.client_of(4), &[], "can reach a leader").await;
+    });
+}
+
+#[test]
+fn later_of_two_isolated_takeovers_prevails() {
+    run(async |cluster, _kv| {
+        kill(cluster, &FIRST);
+        cluster.partition(&[6]);
+        take_over(cluster, 6, &[]).await.put("key", "earlier").await.unwrap();
+        let kv = take_over(cluster, 4, &[]).await;
+        restart(cluster, &FIRST).await;
+        assert_eq!(readmit(cluster, &kv, &[1, 2, 3, 6]).await, ["key=earlier"]);
+    });
+}
+
+/// Consul 5546: new nodes cannot join the last survivor.
+#[test]
+fn nodes_join_and_return_after_two_takeovers() {
+    run(async |cluster, _kv| {
+        cluster.partition(&FIRST);
+        cluster.client_of(1).put("key", "first").await.unwrap();
+        take_over(cluster, 4, &[]).await;
+        cluster.supervise(cluster.client_of(6).revision()).await.unwrap();
+        cluster.partition(&[6]);
+        cluster.client_of(4).put("key", "second").await.unwrap();
+        kill(cluster, &[1, 2, 3, 4, 5]);
+        let kv = take_over(cluster, 6, &[]).await;
+        kv.cluster()
+            .add_learner(peer_addr(7).to_string(), client_addr(7).to_string())
+            .await
+            .unwrap();
+        cluster.join(7).await;
+        cluster.supervise(eventually(async || kv.cluster().promote(7).await)).await;
+        restart(cluster, &[1, 2, 3, 4, 5]).await;
+        assert_eq!(readmit(cluster, &kv, &[1, 2, 3, 4, 5]).await, ["key=first", "key=second"]);
+        assert_eq!(voters(&kv).await, [6, 7]);
+    });
+}
+
+/// etcd 20269: a member returns with an empty directory.
+#[test]
+fn wiped_voters_do_not_form_an_empty_cluster() {
+    Setup::nodes(3).run(async |cluster| {
+        cluster.client().put("key", "").await.unwrap();
+        sleep(MINUTE).await;
+        kill(cluster, &[2, 3]);
+        let kv = take_over(cluster, 1, &[]).await;
+        [2, 3].into_iter().for_each(|id| cluster.wipe(id));
+        restart(cluster, &[2, 3]).await;
+        for id in [2, 3] {
+            assert!(
+                cluster.exit(id).await.unwrap_err().to_string().contains("its disk was replaced")
+            );
+        }
+        kv.get("key").await.unwrap().unwrap();
+    });
+}
+
+#[test]
+fn drill_at_another_address_does_not_stop_the_cluster() {
+    run(async |cluster, _kv| {
+        cluster.kill(6);
+        (1..=5).for_each(|id| cluster.network().cut(9, id));
+        cluster.restart_on(6, 9).await;
+        take_over(cluster, 6, &[]).await;
+        cluster.network().heal();
+        cluster.supervise(sleep(MINUTE)).await;
+        assert_eq!(voters(&cluster.client_of(1)).await, FIRST);
+    });
+}
