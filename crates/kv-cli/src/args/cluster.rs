@@ -55,6 +55,17 @@ pub(crate) enum Members {
         #[arg(long, value_name = "TIME", value_parser = duration)]
         wait: Option<Duration>,
     },
+    /// Make the surviving nodes the voters after a majority is lost. Writes that reached none of them are lost. Shows the plan,
+    /// and asks first.
+    Takeover {
+        /// Ids or names of the new voters [default: all survivors].
+        #[arg(value_name = "NODE", value_delimiter = ',')]
+        voters: Vec<String>,
+    },
+    /// Print the writes that a takeover has lost, from the nodes that have returned since, as JSON lines for `import`.
+    LostWrites,
+    /// Make the nodes that have returned after a takeover discard their data, and rejoin as standbys. Asks first.
+    Rejoin,
     /// Remove a node permanently: it stops, and its id is never reused. Fails if the remaining nodes would
     /// have no quorum.
     Remove {

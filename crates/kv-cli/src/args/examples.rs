@@ -246,6 +246,18 @@ kvctl members demote 4
 # Make nodes 1, 2 and 3 the voters, and all others standbys
 kvctl members switch 1 2 3 --wait 1m
 
+[members takeover]
+# Continue with nodes 4, 5 and 6, once the lost voters are fenced
+kvctl members takeover 4 5 6
+
+[members lost-writes]
+# Save the writes that only the old site has
+kvctl members lost-writes > lost.jsonl
+
+[members rejoin]
+# Turn the nodes of the old site into standbys
+kvctl members rejoin
+
 [members remove]
 # Remove node 5 for good
 kvctl members remove 5

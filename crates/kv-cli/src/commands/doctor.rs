@@ -216,7 +216,7 @@ fn examine_health(status: &ClusterStatus) -> Option<Finding> {
         }
         Health::NoQuorum => outage(
             "start the nodes that are down, and check the network between them; if they have moved, restart each with the new \
-             addresses of all; only if a majority is lost for good: kv-server recover --help",
+             addresses of all; only if a majority is lost for good: kvctl members takeover, or kv-server recover --help",
         ),
         Health::NoLeader => outage("check the disks of the voters, and the network between them"),
         Health::Stalled => {

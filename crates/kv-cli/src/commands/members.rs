@@ -9,7 +9,7 @@ use kv_jsonl::Object;
 use kv_net::tls::host_of;
 use kv_types::{MemberStatus, reported_settings::TLS_REQUIRED};
 
-use super::{client, reported, shrink::shrink};
+use super::{client, reported, shrink::shrink, takeover};
 use crate::args::{Addresses, Format, Global, Member, Members};
 use crate::ask;
 use crate::failure::Failure;
@@ -25,7 +25,12 @@ pub(crate) async fn members(global: &Global, args: Members) -> Result<(), Failur
     let cluster = kv.cluster();
     // Before the change, which may remove the only node that this client knows.
     let names = match args {
-        Members::List | Members::Add { .. } | Members::Shrink { .. } => BTreeMap::new(),
+        Members::List
+        | Members::Add { .. }
+        | Members::Shrink { .. }
+        | Members::Takeover { .. }
+        | Members::LostWrites
+        | Members::Rejoin => BTreeMap::new(),
         Members::Promote { .. }
         | Members::Replace { .. }
         | Members::Demote { .. }
@@ -58,6 +63,12 @@ pub(crate) async fn members(global: &Global, args: Members) -> Result<(), Failur
             let voters = confirm_voters(global, &kv, BTreeSet::from_iter(named)).await?;
             retry_while_refused(wait, async || cluster.switch(&voters).await).await
         }
+        Members::Takeover { voters } => {
+            let (members, names) = takeover::take_over(global, &kv, voters).await?;
+            return list(output, &members, &names);
+        }
+        Members::LostWrites => return takeover::lost_writes(global, &kv).await,
+        Members::Rejoin => return takeover::rejoin(global, &kv).await,
         Members::Remove { id } => cluster.remove(find(&kv, id, &names).await?).await,
         Members::Shrink { from, to } => return shrink(&cluster, &from, &to).await,
         Members::Move { id, addresses } => {
@@ -104,11 +115,9 @@ async fn confirm_voters(
             "add some, as in docs/sites.md, or name the new voters",
         ));
     }
-    if needs_confirmation && !global.yes {
-        let list = |ids: &[u64]| Vec::from_iter(ids.iter().map(u64::to_string)).join(", ");
-        let what = format!("replace the voters {} with {}", list(&old), list(&new));
-        ask::ensure_interactive(&what)?;
-        ask::confirm(&format!("{what}?"), "nothing was changed").await?;
+    if needs_confirmation {
+        confirm(global, &format!("replace the voters {} with {}", join_ids(&old), join_ids(&new)))
+            .await?;
     }
     Ok(new)
 }
@@ -278,4 +287,17 @@ pub(crate) async fn transfer_leader(global: &Global, to: Option<u64>) -> Result<
         Format::Plain | Format::Raw | Format::Table => output.line(&leader.to_string())?,
     }
     output.flush()
+}
+
+/// Asks whether to do `what`, unless `--yes` was given.
+pub(super) async fn confirm(global: &Global, what: &str) -> Result<(), Failure> {
+    if global.yes {
+        return Ok(());
+    }
+    ask::ensure_interactive(what)?;
+    ask::confirm(&format!("{what}?"), "nothing was changed").await
+}
+
+pub(super) fn join_ids(ids: &[u64]) -> String {
+    Vec::from_iter(ids.iter().map(u64::to_string)).join(", ")
 }

@@ -31,6 +31,7 @@ mod shrink;
 mod snapshot;
 mod standbys;
 mod status;
+mod takeover;
 mod tls;
 mod top;
 mod top_breakdown;

@@ -70,6 +70,7 @@ scenarios! {
     certificates after "Set up",
     changes_of_machines after "Set up",
     two_sites after "Set up",
+    lost_site after "Set up",
     erasure after "Set up",
     upgrade,
     enabling_tls,
