@@ -2,6 +2,8 @@
 
 # The number of nodes: 1, or 3 to 9. An odd number makes the best use of them.
 replicaCount: 3
+# The pods among them that join without a vote, such as [kv-3, kv-4, kv-5]. See docs/sites.md.
+standbys: []
 
 image:
   # Prefixed with global.imageRegistry, unless it names a registry.

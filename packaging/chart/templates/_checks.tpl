@@ -11,7 +11,19 @@
 {{- fail (printf "two aliases of this chart have the name %s: set nameOverride for each but the one that is installed already" $kv.name) }}
 {{- end }}
 {{- $_ := set .Release (print "kv-server/" $kv.name) true }}
-{{- if eq (int $values.replicaCount) 2 }}
+{{- range $values.standbys }}
+{{- if not (has . $kv.pods) }}
+{{- fail (printf "standbys has %q, but the pods are %s" . (join ", " $kv.pods)) }}
+{{- end }}
+{{- end }}
+{{- $voters := sub (int $values.replicaCount) (len $values.standbys) | int }}
+{{- if and $values.standbys (has $voters (list 0 2)) }}
+{{- fail (printf "standbys leaves %d voters: leave 1, or at least 3" $voters) }}
+{{- end }}
+{{- if and $values.standbys $values.bitnami.enabled }}
+{{- fail "standbys cannot be used with bitnami.enabled, because etcd's learners never become ready" }}
+{{- end }}
+{{- if eq $voters 2 }}
 {{- fail "replicaCount is 2, so writes would stop whenever either node restarts: use 1 or 3" }}
 {{- end }}
 {{- if regexMatch "^v?0\\.[0-5]\\." $values.image.tag }}
@@ -124,15 +136,21 @@ ignores unready ones further down, and a disruption budget does not apply.
 {{- define "kv.checkRollout" -}}
 {{- $root := first . }}
 {{- $set := last . }}
-{{- $count := int $set.spec.replicas }}
+{{- $voters := list }}
+{{- range until (int $set.spec.replicas) }}
+{{- $voters = append $voters (printf "%s-%d" $set.metadata.name .) }}
+{{- end }}
+{{- range $root.Values.standbys }}
+{{- $voters = without $voters . }}
+{{- end }}
+{{- $count := len $voters }}
 {{- $restarts := ne (dig "metadata" "annotations" "kv-server/pods" "" $set) (include "kv.node" $root | sha256sum) }}
 {{- $isManual := eq (dig "spec" "updateStrategy" "type" "" $set) "OnDelete" }}
 {{- $isForced := eq (int $root.Values.forceRollout) (int $root.Release.Revision) }}
 {{- if and $restarts (ge $count 3) (not (or $isManual $isForced)) }}
 {{- $unready := list }}
 {{- $ignored := list }}
-{{- range until $count }}
-{{- $name := printf "%s-%d" $set.metadata.name . }}
+{{- range $name := $voters }}
 {{- $pod := include "kv.live" (list $root "v1" "Pod" $name) | fromJson }}
 {{- $isReady := false }}
 {{- range dig "status" "conditions" list $pod }}

@@ -37,6 +37,10 @@ spec:
           valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
         - name: PEERS
           valueFrom: {configMapKeyRef: {name: {{ printf "%s-members" $kv.name | quote }}, key: peers}}
+        {{- if .Values.standbys }}
+        - name: KV_STANDBYS
+          valueFrom: {configMapKeyRef: {name: {{ printf "%s-members" $kv.name | quote }}, key: standbys}}
+        {{- end }}
         - {name: KVCTL_ENDPOINTS, value: {{ quote $socket }}}
         {{- if .Values.auth.enabled }}
         - {name: KV_AUTH_REQUIRED, value: "true"}

@@ -13,3 +13,4 @@ metadata:
 data:
   names: {{ join "," $kv.pods | quote }}
   peers: {{ join "," $peers | quote }}
+  standbys: {{ join "," .Values.standbys | quote }}
