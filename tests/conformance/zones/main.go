@@ -23,10 +23,13 @@ var (
 	rounds    = flag.Int("rounds", 1, "the number of runs of each store")
 	parts     = flag.String("parts", "idle,steady,watch,neighbor,freeze", "what to run")
 	nodeFlags = flag.String("flags", "", "further etcd `flags` for every node")
+	standbys  = flag.Int("standbys", 0, "instead of etcd, compare kv-server with this many standbys, 30 ms away, to itself without them")
 	alone     = flag.Bool("alone", false, "skip etcd")
 )
 
 var network slow.Network
+
+var secondSite = slow.Network{RoundTrip: 30 * time.Millisecond}
 
 var scenarios = map[string]func(round){
 	"idle": each((*run).idle), "steady": round.steady, "watch": round.watch, "neighbor": each((*run).neighbor), "freeze": each((*run).freeze),
@@ -59,6 +62,9 @@ func main() {
 		usage("expected two programs")
 	case *roundTrip < 0 || *syncDelay < 0 || *valueSize < 0 || *length < time.Second || *rounds < 1:
 		usage("-duration must be at least 1s, -rounds at least 1, and no flag negative")
+	case *standbys > 0:
+		programs[1] = programs[0]
+		*nodeFlags += fmt.Sprint(" --max-learners=", *standbys)
 	case *alone:
 		programs = programs[:1]
 	}
@@ -75,6 +81,9 @@ func main() {
 		var runs round
 		for side, program := range programs {
 			runs = append(runs, start(program, 21000+100*side, table.Recorder(side)))
+		}
+		for range *standbys {
+			runs[0].AddStandby(runs[0].proxyThrough(&secondSite))
 		}
 		for _, name := range selected {
 			scenarios[name](runs)

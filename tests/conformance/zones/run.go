@@ -27,10 +27,7 @@ type run struct {
 
 func start(program string, port int, record results.Recorder) *run {
 	r := &run{record: record}
-	proxy := func(address string) string {
-		r.proxies = append(r.proxies, network.Proxy(address))
-		return r.proxies[len(r.proxies)-1].Addr().String()
-	}
+	proxy := r.proxyThrough(&network)
 	options := cluster.Options{AsEtcd: true, Flags: strings.Fields(*nodeFlags), Wrapper: slow.Syncs(*syncDelay), PeerProxy: proxy}
 	r.Cluster = cluster.New(program, port, options)
 	for i := range r.clients {
@@ -40,10 +37,19 @@ func start(program string, port int, record results.Recorder) *run {
 	return r
 }
 
+func (r *run) proxyThrough(network *slow.Network) func(address string) string {
+	return func(address string) string {
+		r.proxies = append(r.proxies, network.Proxy(address))
+		return r.proxies[len(r.proxies)-1].Addr().String()
+	}
+}
+
 func (r *run) close() {
-	for i, client := range r.clients {
+	for _, client := range r.clients {
 		client.Close()
-		r.proxies[i].Close()
+	}
+	for _, proxy := range r.proxies {
+		proxy.Close()
 	}
 	r.Close()
 }

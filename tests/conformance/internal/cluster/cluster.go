@@ -52,6 +52,7 @@ type Cluster struct {
 	options      Options
 	advertised   [Size]string
 	Nodes        [Size]*exec.Cmd
+	standbys     []*exec.Cmd
 }
 
 // New starts a cluster on loopback. A program named "etcd" gets etcd's flags.
@@ -152,13 +153,17 @@ func (c *Cluster) Start(i int, flags ...string) {
 		}
 	}
 	args = slices.Concat(c.options.Wrapper, c.limiter(i), args, c.options.Flags, flags, []string{"--data-dir", c.DataDir(i)})
-	cmd := exec.Command(args[0], args[1:]...)
+	c.Nodes[i] = c.launch(i, exec.Command(args[0], args[1:]...))
+}
+
+// launch starts cmd with the log of node i.
+func (c *Cluster) launch(i int, cmd *exec.Cmd) *exec.Cmd {
 	log := must.Get(os.OpenFile(c.DataDir(i)+".log", os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600))
 	defer log.Close()
 	cmd.Stderr = log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	must.Do(cmd.Start())
-	c.Nodes[i] = cmd
+	return cmd
 }
 
 // Client returns a new client of some nodes, with the certificate of root.
@@ -247,6 +252,10 @@ func (c *Cluster) Kill(i int) {
 func (c *Cluster) Close() {
 	for i := range Size {
 		c.Kill(i)
+	}
+	for _, standby := range c.standbys {
+		_ = standby.Process.Kill()
+		_ = standby.Wait()
 	}
 	must.Do(RemoveLimits(c.dir))
 	if c.options.Dir == "" {

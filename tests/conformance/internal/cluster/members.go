@@ -2,6 +2,9 @@ package cluster
 
 import (
 	"context"
+	"fmt"
+	"os/exec"
+	"slices"
 	"syscall"
 	"time"
 
@@ -61,4 +64,19 @@ func (c *Cluster) Join(i int) {
 			panic(err)
 		}
 	}
+}
+
+// AddStandby starts a further node as a learner, which its peers reach through proxy. The cluster must use etcd's flags, and no TLS.
+func (c *Cluster) AddStandby(proxy func(address string) string) {
+	i, client := Size+len(c.standbys), c.Client(0)
+	defer client.Close()
+	name, url := fmt.Sprint("n", i), "http://"+proxy(c.peer(i))
+	must.Get(client.MemberAddAsLearner(context.Background(), []string{url}))
+	// The low priority stands for another machine.
+	cmd := exec.Command("nice", slices.Concat([]string{"-n", "19"}, c.options.Wrapper, []string{c.program, "etcd", "--name", name,
+		"--data-dir", c.DataDir(i), "--initial-cluster", c.initialCluster() + "," + name + "=" + url, "--initial-cluster-state", "existing",
+		"--listen-client-urls", c.URL(i), "--advertise-client-urls", c.URL(i),
+		"--listen-peer-urls", "http://" + c.peer(i), "--initial-advertise-peer-urls", url})...)
+	c.standbys = append(c.standbys, c.launch(i, cmd))
+	c.WaitReady(i)
 }
