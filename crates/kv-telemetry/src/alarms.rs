@@ -14,7 +14,7 @@
 //! | `certificate` | a certificate or its CA expires soon, or is unusable | it was replaced |
 //! | `plain_text` | the cluster requires TLS, and the node has no certificate | it has one |
 //! | `diverged` | the node's data differs from the majority, or no majority agrees | the data agrees |
-//! | `kept_data` | the node has kept data aside, or has voted as an outdated copy | the operator has deleted that directory |
+//! | `kept_data` | the node has kept data aside, has voted as an outdated copy, or is superseded | the operator has deleted that data |
 //! | `address` | no peer has been able to connect to the node since it started | one connects |
 //! | `backup` | the history that a backup [holds](crate::holds) is about to be given up, or was | that backup continues, or is dropped |
 //! | `job_failing` | a [background job](crate::jobs) has been failing for a minute | it succeeds, or stops failing |

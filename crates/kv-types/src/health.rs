@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::{NodeDescription, NodeStatus, Role, StorageState};
+use crate::{NodeDescription, NodeStatus, Role, StorageState, takeover::TERM_MARGIN};
 
 /// A member keeps up if its log reaches the cluster's [commit index](Cluster::commit_index) within this time.
 pub const CATCH_UP_TIME: Duration = Duration::from_secs(1);
@@ -267,6 +267,18 @@ impl<'a> Cluster<'a> {
     pub fn is_diverged(&self) -> bool {
         self.members.iter().any(|member| member.description.is_diverged)
             || self.state_hashes().values().any(|groups| groups.len() > 1)
+            || self.unfenced_leader().is_some()
+    }
+
+    /// Returns a node that goes on leading although there has been a takeover. A leader that is merely deposed is few terms behind.
+    #[must_use]
+    pub fn unfenced_leader(&self) -> Option<u64> {
+        let leaders = || self.statuses().filter(|it| it.role == Role::Leader);
+        let latest = leaders().max_by_key(|it| it.term)?;
+        let is_apart = |id| !latest.peers.iter().any(|it| it.id == id && it.connected);
+        leaders()
+            .find(|it| latest.term - it.term >= TERM_MARGIN / 2 && is_apart(it.id))
+            .map(|it| it.id)
     }
 
     /// Groups the nodes by applied index, then by state hash. Hashes are comparable only at the same index.

@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Growing, Response};
 
+/// The terms that a takeover skips, for the elections that the lost nodes may hold unknown to the survivors.
+pub const TERM_MARGIN: u64 = 10_000;
+
 /// The argument of [`ManageRequest::Takeover`](crate::ManageRequest::Takeover).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum TakeoverRequest {

@@ -78,7 +78,7 @@ async fn crash_source(cluster: &Cluster) {
     }
 }
 
-/// etcd 13213: a learner cannot force a new cluster. Consul 2782 and 8964: the tools need a leader, or stopped servers.
+// etcd 13213: a learner cannot force a new cluster. Consul 2782 and 8964: the tools need a leader, or stopped servers.
 #[test]
 fn standbys_take_over_and_the_old_site_returns() {
     Secured::run(6, async |secured| {
@@ -168,7 +168,7 @@ fn refused_while_a_quorum_responds_without_a_leader() {
     });
 }
 
-/// CockroachDB 93044: a plan has to be checked again when it is applied.
+// CockroachDB 93044: a plan has to be checked again when it is applied.
 #[test]
 fn plan_is_refused_once_the_voters_are_back() {
     run(async |cluster, kv| {
@@ -180,7 +180,7 @@ fn plan_is_refused_once_the_voters_are_back() {
     });
 }
 
-/// TiKV 14883: the recovery waits for a store that never reports. CockroachDB 75230: replicas that were left out linger.
+// TiKV 14883: the recovery waits for a store that never reports. CockroachDB 75230: replicas that were left out linger.
 #[test]
 fn standby_that_is_down_is_left_out_until_it_rejoins() {
     run(async |cluster, kv| {
@@ -193,7 +193,7 @@ fn standby_that_is_down_is_left_out_until_it_rejoins() {
     });
 }
 
-/// TiKV 18197: a replica that is not to vote takes part in the recovery.
+// TiKV 18197: a replica that is not to vote takes part in the recovery.
 #[test]
 fn most_recent_data_is_taken_from_a_survivor_that_is_not_named() {
     run(async |cluster, _kv| {
@@ -208,7 +208,7 @@ fn most_recent_data_is_taken_from_a_survivor_that_is_not_named() {
     });
 }
 
-/// CockroachDB 74630 and 91388, etcd 12285: the log ends with a membership change that has not been applied.
+// CockroachDB 74630 and 91388, etcd 12285: the log ends with a membership change that has not been applied.
 #[test]
 fn minority_takes_over_with_an_uncommitted_tail() {
     Setup::nodes(3).run(async |cluster| {
@@ -233,7 +233,7 @@ fn minority_takes_over_with_an_uncommitted_tail() {
     });
 }
 
-/// CockroachDB 74134: nodes that were declared dead are started again, and disturb the survivors.
+// CockroachDB 74134: nodes that were declared dead are started again, and disturb the survivors.
 #[test]
 fn superseded_nodes_serve_nothing_even_after_a_restart_in_isolation() {
     run(async |cluster, kv| {
@@ -247,6 +247,11 @@ fn superseded_nodes_serve_nothing_even_after_a_restart_in_isolation() {
         cluster.network().heal();
         SECOND.iter().for_each(|id| cluster.network().cut(1, *id));
         cluster.supervise(sleep(Duration::from_secs(10))).await;
+        let listed = kv.superseded().await.unwrap();
+        assert_eq!(
+            Vec::from_iter(listed.iter().map(|it| (it.id, it.data.is_ok()))),
+            [(1, false), (2, true), (3, true)]
+        );
         cluster.partition(&FIRST);
         for id in FIRST {
             cluster.kill(id);
@@ -254,6 +259,10 @@ fn superseded_nodes_serve_nothing_even_after_a_restart_in_isolation() {
             let error = cluster.client_of(id).get("key").await.unwrap_err();
             assert!(error.to_string().contains("superseded by a takeover"), "{error}");
             assert!(!cluster.parts(id).consensus.is_leader());
+            assert!(
+                cluster.log(id).contains("kept_data")
+                    && !cluster.log(id).contains("is getting it from the others")
+            );
         }
         assert_eq!(cluster.parts(4).consensus.role().term, term);
     });
@@ -269,6 +278,11 @@ fn lost_writes_are_listed_although_the_old_site_has_compacted_them() {
         cluster.partition(&FIRST);
         let (old, new) = (cluster.client_of(1), take_over(cluster, 4, &[]).await);
         new.put("new", "").await.unwrap();
+        let status = cluster.client().cluster().status().await.unwrap();
+        assert!(
+            status.rules().is_diverged()
+                && FIRST.contains(&status.rules().unfenced_leader().unwrap())
+        );
         old.delete("deleted").await.unwrap();
         old.put("lost", "1").await.unwrap();
         old.compact(old.put("lost", "2").await.unwrap().revision).await.unwrap();
@@ -297,7 +311,7 @@ fn lost_delete_is_listed_although_it_exceeds_a_response() {
     });
 }
 
-/// TiKV 15283: an interrupted recovery leaves state behind that blocks the next one.
+// TiKV 15283: an interrupted recovery leaves state behind that blocks the next one.
 #[test]
 fn another_run_waits_for_a_crashed_source_and_then_does_without_it() {
     run(async |cluster, kv| {
@@ -350,7 +364,7 @@ fn later_of_two_isolated_takeovers_prevails() {
     });
 }
 
-/// Consul 5546: new nodes cannot join the last survivor.
+// Consul 5546: new nodes cannot join the last survivor.
 #[test]
 fn nodes_join_and_return_after_two_takeovers() {
     run(async |cluster, _kv| {
@@ -374,7 +388,7 @@ fn nodes_join_and_return_after_two_takeovers() {
     });
 }
 
-/// etcd 20269: a member returns with an empty directory.
+// etcd 20269: a member returns with an empty directory.
 #[test]
 fn wiped_voters_do_not_form_an_empty_cluster() {
     Setup::nodes(3).run(async |cluster| {

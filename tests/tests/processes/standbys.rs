@@ -1,4 +1,4 @@
-//! Named nodes that join without a vote.
+//! Named nodes that join without a vote, and take over.
 
 use raft_core::NodeId;
 use serde_json::Value;
@@ -85,4 +85,24 @@ async fn standby_reports_its_lag_also_without_the_voters() {
     let metrics = fetch(&cluster.endpoint(N2), "/metrics").await.unwrap();
     let age = metrics.lines().find_map(|line| line.strip_prefix("kv_data_age_seconds "));
     assert!(age.unwrap().parse::<f64>().unwrap() >= 2.0, "{age:?}");
+}
+
+#[tokio::test]
+async fn old_voter_is_superseded_by_a_listed_node_that_has_replaced_the_survivor() {
+    let mut cluster = named(1).await;
+    cluster.start(N1);
+    cluster.wait_for_success(N1, "put k v");
+    cluster.set_listed(2);
+    list_standby(&mut cluster, N2);
+    cluster.start(N2);
+    assert!(is_standby(&cluster, N2));
+    cluster.kill(N1);
+    cluster.wait_for_success(N2, "members takeover 2 --yes");
+    cluster.set_listed(3);
+    cluster.start(N3);
+    assert_has_data(&cluster, N3);
+    cluster.wait_for_success(N3, "members switch 3 --yes");
+    cluster.kill(N2);
+    cluster.start(N1);
+    cluster.wait_for_log(N1, "superseded by a takeover");
 }

@@ -235,6 +235,14 @@ fn examine_health(status: &ClusterStatus) -> Option<Finding> {
 }
 
 fn examine_data(status: &ClusterStatus) -> Option<Finding> {
+    if let Some(id) = status.rules().unfenced_leader() {
+        let what =
+            format!("there are two clusters: node {id} has missed a takeover, and still leads");
+        return Some(Finding::problem(
+            what,
+            "stop it and its followers, keep their data, and see docs/sites.md",
+        ));
+    }
     let what = match overview::differing(status) {
         Some(groups) => format!("the data of nodes {groups} differ"),
         None if status.rules().is_diverged() => "the nodes have diverged".to_owned(),
@@ -320,7 +328,12 @@ fn examine_node(status: &ClusterStatus, report: &NodeReport) -> Vec<Finding> {
         } else {
             format!("start it, or replace it: kvctl members add, kvctl members replace {id} NEW")
         };
-        return vec![Finding::problem(what, fix)];
+        let caveat = if report.voter == Some(false) {
+            "; but if it is superseded, keep its data, and see docs/sites.md"
+        } else {
+            ""
+        };
+        return vec![Finding::problem(what, fix + caveat)];
     }
     // These messages include their own fix.
     let reported = problems.into_iter().map(|problem| {

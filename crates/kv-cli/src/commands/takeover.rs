@@ -62,6 +62,12 @@ fn show(plan: &TakeoverPlan) {
         "node {} has the most recent data; writes that were acknowledged {period} may be lost",
         plan.source
     ));
+    if !plan.voters.contains(&plan.source) {
+        let voters = join_ids(&plan.voters).replace(',', "");
+        narrate(&format!(
+            "it votes too at first; if this command is interrupted, finish with `kvctl members switch {voters}`"
+        ));
+    }
     narrate(
         "warning: missing nodes that are only cut off keep serving their clients: stop or fence them first",
     );
@@ -76,13 +82,13 @@ pub(super) async fn lost_writes(global: &Global, kv: &Client) -> Result<(), Fail
     if members.is_empty() {
         return Err(Failure::refused(
             "no superseded node responds",
-            "after a takeover, start the nodes that were lost, with their data",
+            "after a takeover, start the nodes that were lost, with their data and release 0.7.0 or later",
         ));
     }
     let is_compacted = |it: &DataReport| it.shared_revision < Some(it.oldest_revision);
     if members.iter().flat_map(|it| &it.data).any(|it| is_compacted(it)) {
         narrate(
-            "warning: some of the writes were compacted, so only the last of those is listed for each key",
+            "warning: some of the writes were compacted, so their last values are listed by key, and deletions may be missing",
         );
     }
     let (mut changes, mut count) = (kv.lost_writes(&members), 0);

@@ -13,6 +13,8 @@ use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
 
 const POLL: Duration = Duration::from_millis(200);
+/// The timeout of one check. A login that the takeover has ended is reported only when that has passed.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Client {
     /// Returns what a takeover by `voters` would do, or `None` if they have already taken over.
@@ -58,7 +60,7 @@ impl Client {
     }
 
     async fn finish_takeover(&self, first: &BTreeSet<u64>, wanted: &[u64]) -> Result<Members> {
-        let members = self.cluster().members().await?;
+        let members = self.with_timeout(CHECK_TIMEOUT).cluster().members().await?;
         let voters = Vec::from_iter(members.members.iter().filter(|it| it.voter).map(|it| it.id));
         if voters == wanted {
             Ok(members)

@@ -25,6 +25,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{Instant, MissedTickBehavior, sleep_until, timeout};
 
 use crate::{
+    base::client_gate::SUPERSEDED,
     handle::work::Replica,
     monitor::{Monitor, incidents::Incidents, timeline::Timeline},
     platform::{Process, file_system_magic},
@@ -135,6 +136,13 @@ impl Sampler {
             }
             let mut sample = self.measure(&mut last).await;
             sample.kept_data.clone_from(&incidents.alarm);
+            if self.monitor.local.client_gate.is_superseded() {
+                // Its isolation is intended, and the advice on lost data would be wrong.
+                (sample.has_leader, sample.is_quarantined, sample.peers_down) =
+                    (true, false, Vec::new());
+                (sample.address_problem, sample.kept_data) =
+                    (None, Some(format!("this node is {SUPERSEDED}")));
+            }
             let holds = Holds {
                 backups: &self.monitor.state.backups().list,
                 budget: self.monitor.local.settings.load().backup_hold_bytes,

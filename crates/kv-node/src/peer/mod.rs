@@ -107,6 +107,8 @@ impl PeerPort {
         from: &str,
     ) -> Result<(), String> {
         let Some(tls) = &self.tls else { return Ok(()) };
+        // The certificate of a stranger is about to be refused.
+        self.takeovers.call_back(theirs);
         let cluster = self.cluster.current();
         if let Some(node) = theirs.node {
             let (mut registered, advertised) = (cluster.addresses(node), theirs.address.clone());

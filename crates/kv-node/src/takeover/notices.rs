@@ -1,12 +1,12 @@
 //! Learns of another generation from a refused handshake, and follows it or withdraws.
 //!
-//! A node with data believes only the members that it dials itself, with the usual check of their certificates. A takeover on a copy
-//! of a data directory, as in a drill, therefore cannot stop the original cluster.
+//! A node with data believes only what it hears by dialling its members and `node.peers`, with the usual check of their certificates.
+//! A takeover on a copy of a data directory, as in a drill, therefore cannot stop the original cluster.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use kv_replica::takeover::Transition;
+use kv_replica::{takeover::Transition, url_address};
 use raft_core::NodeId;
 use raft_rpc::{Hello, Refusal, Refused};
 use tokio::time::{sleep, timeout};
@@ -26,11 +26,24 @@ impl Takeovers {
         theirs.generation == self.local.hello.generation && !self.local.client_gate.is_superseded()
     }
 
+    /// Calls back a stranger of another generation, if `node.peers` has its address. It may have replaced the survivors.
+    pub(crate) fn call_back(&self, theirs: &Hello) {
+        let mut listed =
+            self.local.members.peers.values().flatten().filter_map(|url| url_address(url).ok());
+        if theirs.generation != self.local.hello.generation
+            && let Some((node, address)) =
+                theirs.node.zip(listed.find(|it| Some(it) == theirs.address.as_ref()))
+        {
+            self.cluster.record_generation(node, vec![address], theirs.generation);
+        }
+    }
+
     /// Refuses a connection unless [`is_peer`](Self::is_peer).
     pub(crate) fn check_generation(&self, theirs: &Hello) -> Result<(), Refused> {
         if self.is_peer(theirs) {
             return Ok(());
         }
+        self.call_back(theirs);
         // A node that is joining has nobody to dial, and nothing to lose.
         if self.cluster.current().membership().nodes().is_empty()
             && let Some((node, address)) = theirs.node.zip(theirs.address.clone())

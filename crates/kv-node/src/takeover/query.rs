@@ -9,7 +9,7 @@ use kv_replica::takeover::{Lineage, Standing};
 use kv_runtime::spawn_blocking;
 use kv_types::{AdminResponse, Response, TAKEOVER_VERSION, takeover::SupersededRead};
 use raft_core::NodeId;
-use raft_rpc::{Hello, Purpose, handshake};
+use raft_rpc::{HandshakeError, Hello, Purpose, Refusal, Refused, handshake};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::oneshot, time::timeout};
 
@@ -187,8 +187,16 @@ impl Takeovers {
         let ours = Hello { address: own, ..self.cluster.hello(Purpose::Discovery) };
         let mut io =
             self.connector.connect_to(&address, Some(node)).await.map_err(|it| it.to_string())?;
-        let (theirs, _version) =
-            handshake::dial(&mut io, &ours).await.map_err(|it| it.to_string())?;
+        let (theirs, _version) = handshake::dial(&mut io, &ours).await.map_err(|error| {
+            match matches!(
+                error,
+                HandshakeError::Refused(Refused { refusal: Refusal::Generation { .. }, .. })
+            ) {
+                true => "its release knows no takeover, so it may still serve clients: upgrade it"
+                    .to_owned(),
+                false => error.to_string(),
+            }
+        })?;
         theirs
             .check_answer(&Hello { generation: theirs.generation, ..ours }, Some(node))
             .map_err(|it| it.to_string())?;

@@ -42,7 +42,14 @@ impl Takeovers {
             };
             Some(self.describe(id, data))
         };
-        Ok(self.standings().await?.into_iter().filter_map(describe).collect())
+        let mut survey = self.standings().await?;
+        let superseded = survey.values().flatten().filter(|it| it.is_superseded());
+        for voter in Vec::from_iter(superseded.flat_map(Standing::voters)) {
+            survey.entry(voter).or_insert_with(|| {
+                Err("it was a voter, but is not a member of this cluster".to_owned())
+            });
+        }
+        Ok(survey.into_iter().filter_map(describe).collect())
     }
 
     pub(super) async fn read_from(

@@ -38,7 +38,6 @@ use crate::startup::{
     open::{OpenError, lock_directory, refuse_unclaimed_data},
     rebuild::{DIVERGED_MARKER, NEW_LOG_DIR},
 };
-use crate::takeover::TAKEOVER_FILE;
 
 pub(crate) const BOOTSTRAP_FILE: &str = "BOOTSTRAP";
 const NAME: &str = "kv-server bootstrap";
@@ -269,6 +268,7 @@ impl UnassignedDir {
 
 /// The file of a node's timeline.
 pub const EVENTS_FILE: &str = "EVENTS";
+pub(crate) const TAKEOVER_FILE: &str = "TAKEOVER";
 
 /// A node's files and directories, apart from its identity.
 pub const NODE_DATA: [&str; 16] = [

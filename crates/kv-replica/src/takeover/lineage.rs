@@ -2,13 +2,12 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use kv_types::takeover::TERM_MARGIN;
 use raft_core::{LogPos, Term};
 use serde::{Deserialize, Serialize};
 
 use super::Standing;
 
-/// The number of elections that the lost nodes are assumed to have held, unknown to the survivors.
-const TERM_MARGIN: u64 = 10_000;
 /// The generations of one second. Two sources that know nothing of each other differ in these digits.
 const GENERATIONS_PER_SECOND: u64 = 1_000;
 

@@ -34,8 +34,8 @@ pub use self::{
     standing::{Standing, choose_source, find_electable},
     transition::resume,
 };
+use crate::startup::unassigned::TAKEOVER_FILE;
 
-pub(crate) const TAKEOVER_FILE: &str = "TAKEOVER";
 const NAME: &str = "kv-server takeover";
 const VERSION: u32 = 1;
 

@@ -87,6 +87,11 @@ impl Standing {
         LogPos { term: Term(self.data.log_end.0), index: LogIndex(self.data.log_end.1) }
     }
 
+    /// Returns the voters of its latest membership.
+    pub fn voters(&self) -> impl Iterator<Item = NodeId> {
+        self.voters.iter().flatten().copied()
+    }
+
     /// Returns whether a later generation has superseded the node.
     #[must_use]
     pub const fn is_superseded(&self) -> bool {

@@ -10,7 +10,7 @@ use raft_core::{
 };
 use raft_log::{LogDone, LogJob, internals::LogState};
 
-use super::{Fork, Lineage, Record, TAKEOVER_FILE, Transition};
+use super::{Fork, Lineage, Record, Transition};
 use crate::{
     config::ReplicaConfig,
     directories::{LOG_DIR, remove_entries},
@@ -19,7 +19,7 @@ use crate::{
         open::{Engine, OpenError, OpenOptions, Parts, lock_directory, log_options, open_as},
         rebuild::failed,
         recover::incarnation_entry,
-        unassigned::{EVENTS_FILE, remove_node_data},
+        unassigned::{EVENTS_FILE, TAKEOVER_FILE, remove_node_data},
     },
 };
 

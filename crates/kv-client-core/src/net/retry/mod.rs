@@ -592,8 +592,13 @@ impl<'a> Call<'a> {
         }
         let name = endpoint.name();
         self.record_unknown(|| format!("no answer from {name}"));
-        // Unreadable data is the likelier cause of the failure than one retry that has run out of time.
-        if !matches!(self.last, Failure::Wire(Fault::Storage { .. } | Fault::Recovering { .. })) {
+        // Unreadable data or a refusal is the likelier cause of the failure than one retry that has run out of time.
+        if !matches!(
+            self.last,
+            Failure::Wire(
+                Fault::Storage { .. } | Fault::Recovering { .. } | Fault::ChangeRefused { .. }
+            )
+        ) {
             self.last = Failure::Waiting { endpoint: name };
         }
     }
