@@ -45,6 +45,8 @@ fn put_with_a_ttl_is_one_entry_and_one_round_trip() {
         kv.put("key", "").await?;
         let mut costs = Vec::new();
         for put in [kv.put("key", ""), kv.put("key", "").ttl(TTL)] {
+            // Otherwise the messages of the previous write may still be in the way.
+            sleep(Duration::from_secs(1)).await;
             let (began, index) = (Instant::now(), leader.state.applied().index.0);
             put.await?;
             costs.push((began.elapsed(), leader.state.applied().index.0 - index));
