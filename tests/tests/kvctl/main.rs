@@ -39,7 +39,7 @@ macro_rules! transcripts {
 }
 
 transcripts! {
-    access apply differences errors examples habits help history imports keys leases locks members moving ranges snapshots status tour transactions
+    access apply differences errors examples habits help history imports keys layers leases locks members moving ranges snapshots status tour transactions
     upgrade watching
     #[ignore = "slow"] undo
     #[ignore = "needs etcdctl"] etcdctl

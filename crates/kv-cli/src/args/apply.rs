@@ -6,12 +6,13 @@ use clap::{Args, ValueEnum};
 
 use super::files::{Reading, key_prefix};
 
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 // `apply` rejects this option, and explains why.
 #[command(mut_arg("skip_bad", |option| option.hide(true)))]
 pub(crate) struct Apply {
-    /// File in YAML, JSON, .env or another format of `kvctl import`; '-' for standard input.
-    pub(crate) file: PathBuf,
+    /// Files in YAML, JSON, TOML, .env or another format of `kvctl import`; '-' for standard input.
+    #[arg(value_name = "FILE", required = true)]
+    pub(crate) files: Vec<PathBuf>,
     /// Prefix to put before each key of the file, such as app/.
     #[arg(long, value_name = "P", value_parser = key_prefix)]
     pub(crate) prefix: String,
@@ -24,7 +25,7 @@ pub(crate) struct Apply {
     /// Show the changed keys without their values, to keep secrets out of a log.
     #[arg(long)]
     pub(crate) hide_values: bool,
-    /// How to read the keys of the file; required if they all start with the prefix.
+    /// How to read the keys of the file; required if they seem to include the prefix.
     #[arg(long, value_name = "FORM")]
     pub(crate) keys: Option<KeyForm>,
     #[command(flatten)]

@@ -36,7 +36,7 @@ pub(crate) struct Import {
 }
 
 /// Parses the prefix for a file's keys. Without a separator, `app` would also cover the keys of `app-test`.
-pub(super) fn key_prefix(text: &str) -> Result<String, String> {
+pub(crate) fn key_prefix(text: &str) -> Result<String, String> {
     match text.chars().last() {
         None => {
             Err("the prefix is empty; if it comes from a variable, check that it is set".to_owned())
@@ -67,11 +67,22 @@ pub(crate) struct Reading {
     /// What to do with a null or missing value in a YAML or JSON map [default: stop].
     #[arg(long, value_name = "ACTION")]
     pub(crate) nulls: Option<Nulls>,
+    /// How to store a list of a YAML, JSON or TOML map [default: json, with a warning].
+    #[arg(long, value_name = "LAYOUT", conflicts_with = "json_values")]
+    pub(crate) lists: Option<Lists>,
     /// Whether a repeated key and a partial export are errors instead of warnings.
     #[arg(skip)]
     pub(crate) is_strict: bool,
     #[command(flatten)]
     pub(crate) csv: CsvOptions,
+}
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Lists {
+    /// One key, whose value is the list in JSON.
+    Json,
+    /// One key for each item, such as servers/0/url, as Traefik and confd expect.
+    Keys,
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
@@ -103,6 +114,10 @@ pub(crate) enum FileFormat {
     /// NAME=value lines, as in a .env file.
     #[value(alias = "dotenv")]
     Env,
+    /// A TOML document.
+    Toml,
+    /// A .properties file of Java.
+    Properties,
 }
 
 /// The options for CSV files.
@@ -197,10 +212,21 @@ pub(crate) struct Export {
     /// Only keys that start with P.
     #[arg(long, value_name = "P")]
     pub(crate) prefix: Option<OsString>,
+    /// Format to print.
+    #[arg(long, value_name = "FORMAT", default_value = "jsonl")]
+    pub(crate) format: ExportFormat,
     #[command(flatten)]
     pub(crate) at: At,
     #[command(flatten)]
     pub(crate) stale: Stale,
+}
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ExportFormat {
+    /// One {"key":…,"value":…} per line, with full keys.
+    Jsonl,
+    /// A nested map for `kvctl apply`, with keys relative to the prefix; skips keys that have a lease.
+    Yaml,
 }
 
 #[derive(Subcommand, Debug)]

@@ -42,8 +42,8 @@ pub(crate) use self::backup::{Backup, BackupRestore, BackupRun, BackupVerify, Su
 pub(crate) use self::cluster::{Addresses, Bench, Member, Members, Status, UpgradeStep, Workload};
 pub(crate) use self::coordination::{Lease, Lock, Locks, Watch};
 pub(crate) use self::files::{
-    CsvOptions, CutOverMode, Export, FileFormat, FromEtcd, Identities, Import, Nulls, Reading,
-    RestoreOptions, Snapshot,
+    CsvOptions, CutOverMode, Export, ExportFormat, FileFormat, FromEtcd, Identities, Import, Lists,
+    Nulls, Reading, RestoreOptions, Snapshot, key_prefix,
 };
 pub(crate) use self::global::{Format, Global};
 pub(crate) use self::history::{At, Diff, Filters, FromBackup, Log, Revert};
@@ -183,13 +183,15 @@ pub(crate) enum Command {
     /// Nested names are joined with '/', and values are stored as written. Shows the changes and prompts; in a script, pass
     /// --yes. Keys that the file does not have are deleted only with --prune.
     ///
+    /// Later files override earlier ones: maps are merged, and lists and other values are replaced.
+    ///
     /// If a key changes after the preview, nothing is written, and the exit code is 1. A change that is too large for one
     /// transaction is refused; `kvctl import` has no such limit.
     Apply(Apply),
     /// Import keys from a file, or all data from etcd.
     ///
-    /// The file may be YAML, JSON, JSON lines, .env, CSV, or the output of `consul kv export` or `etcdctl get -w json`. Nested
-    /// names are joined with '/'. Fields and columns that are not imported cause a warning.
+    /// The file may be YAML, JSON, JSON lines, TOML, .env, .properties, CSV, or the output of `consul kv export` or
+    /// `etcdctl get -w json`. Nested names are joined with '/'. Fields and columns that are not imported cause a warning.
     ///
     /// If a key occurs more than once, the last line wins. Leader changes do not interrupt the import; --timeout limits a
     /// single request to a single node. If a line cannot be stored within --patience, the import stops with exit code 3; it is
@@ -202,9 +204,9 @@ pub(crate) enum Command {
     /// no other writers. An interrupted import resumes when it is run again. Exit code 6 if the stores
     /// differ at the end.
     Import(Import),
-    /// Export keys as {"key":…,"value":…} lines, in key order, as of one revision.
+    /// Export keys as JSON lines or as nested YAML, in key order, as of one revision.
     ///
-    /// Lines of keys that have a lease also have a "lease" field. To back up leases as well, use `kvctl snapshot`.
+    /// JSON lines of keys that have a lease also have a "lease" field. To back up leases as well, use `kvctl snapshot`.
     Export(Export),
     /// Back up the whole store to a file, verify such a file, or restore it.
     #[command(subcommand)]

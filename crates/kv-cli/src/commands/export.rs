@@ -1,21 +1,33 @@
-//! `export`: prints every key and value as a line of JSON, in key order, at one revision. `import` reads the output
-//! back byte for byte.
+//! `export`: prints keys and values in key order, at one revision. `import` and `apply` read the output back byte for byte.
 
-use std::io::IsTerminal as _;
+use std::io::{Cursor, IsTerminal as _};
+use std::path::Path;
 
+use bytes::Bytes;
 use futures::StreamExt as _;
 use kv_jsonl::exported;
+use kv_types::KeyValue;
+use kv_units::counted;
 
+use super::apply::Size;
+use super::import::is_skipped;
 use super::{client, consistency, prefix_range, revision_at};
-use crate::args::{Export, Format, Global};
+use crate::args::{Export, ExportFormat, Format, Global, Reading, key_prefix};
 use crate::failure::Failure;
-use crate::output::{Output, narrate};
+use crate::formats::{self, Stop, to_yaml::Tree};
+use crate::output::{Output, escape, narrate};
 use crate::progress::{Progress, SHOWN_EVERY};
+
+const YAML_HINT: &str = "choose another prefix, or omit --format: JSON lines hold any keys";
 
 pub(crate) async fn export(global: &Global, args: Export) -> Result<(), Failure> {
     if !matches!(global.output, None | Some(Format::Json)) {
-        return Err(Failure::usage("export always prints JSON lines", "omit -o"));
+        return Err(Failure::usage(
+            "export always prints JSON lines",
+            "omit -o; for YAML, pass --format yaml",
+        ));
     }
+    let mut yaml = (args.format == ExportFormat::Yaml).then(|| Yaml::new(&args)).transpose()?;
     let mut output = Output::with_format(Format::Json);
     let kv = client(global)?;
     let mut operation =
@@ -25,19 +37,74 @@ pub(crate) async fn export(global: &Global, args: Export) -> Result<(), Failure>
     }
     let mut items = operation.stream();
     let progress = Progress::beside_output();
-    let mut count = 0_u64;
+    let (mut count, mut skipped) = (0_u64, 0);
     while let Some(found) = items.next().await {
-        output.line(&exported(&found.map_err(Failure::Read)?).to_line())?;
+        let found = found.map_err(Failure::Read)?;
+        match &mut yaml {
+            None => output.line(&exported(&found).to_line())?,
+            Some(_) if is_skipped(&found.key, found.lease != 0, false) => skipped += 1,
+            Some(yaml) => yaml.add(&found)?,
+        }
         count += 1;
         if count.is_multiple_of(SHOWN_EVERY) {
             progress.show(0, count, "keys");
         }
     }
+    if let Some(yaml) = yaml {
+        output.bytes(&yaml.finish()?)?;
+    }
     output.flush()?;
     drop(progress);
+    if skipped > 0 {
+        narrate(&format!(
+            "skipping {} with a lease, since a copy would never expire",
+            counted(skipped, "key")
+        ));
+    }
     if std::io::stderr().is_terminal() {
         let revision = items.revision().map_or_else(String::new, |at| format!(" at revision {at}"));
-        narrate(&format!("exported {count} keys{revision}"));
+        narrate(&format!("exported {} keys{revision}", count - skipped));
     }
     Ok(())
+}
+
+/// A YAML file. It is printed only when it is complete, because `apply --prune` would take a part for the whole.
+#[derive(Default)]
+struct Yaml {
+    prefix_len: usize,
+    tree: Tree,
+    size: Size,
+}
+
+impl Yaml {
+    fn new(args: &Export) -> Result<Self, Failure> {
+        let Some(prefix) = &args.prefix else { return Ok(Self::default()) };
+        key_prefix(&prefix.to_string_lossy())
+            .map_err(|hint| Failure::usage("cannot make keys relative to this prefix", hint))?;
+        Ok(Self { prefix_len: prefix.len(), ..Self::default() })
+    }
+
+    fn add(&mut self, KeyValue { key, value, .. }: &KeyValue) -> Result<(), Failure> {
+        let relative = key.get(self.prefix_len..).unwrap_or_default();
+        self.size.add(relative, value).map_err(|reason| too_large(&reason))?;
+        // A copy, since a stored value shares its buffer with those of skipped keys.
+        self.tree.insert(relative, Bytes::copy_from_slice(value)).map_err(|reason| {
+            Failure::usage(format!("cannot write \"{}\" as YAML: {reason}", escape(key)), YAML_HINT)
+        })
+    }
+
+    fn finish(self) -> Result<Bytes, Failure> {
+        let text = Bytes::from(self.tree.into_yaml());
+        // Quotes and nesting count towards the limits of the reader.
+        let reader = Box::new(Cursor::new(text.clone()));
+        match formats::read(reader, Path::new("-"), &Reading::default(), &mut |_item| Ok(())) {
+            Ok(()) => Ok(text),
+            Err(Stop::Unreadable { reason, .. }) => Err(too_large(&reason)),
+            Err(stop) => Err(stop.into_failure("the export")),
+        }
+    }
+}
+
+fn too_large(reason: &str) -> Failure {
+    Failure::usage(format!("the YAML could not be applied: {reason}"), YAML_HINT)
 }

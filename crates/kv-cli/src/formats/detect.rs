@@ -11,7 +11,7 @@ use super::input::{Input, shell_name};
 use super::json::ENTRY_FIELDS;
 use super::scanner::Scanner;
 use super::sink::Stop;
-use super::{comments, csv, map};
+use super::{comments, csv, map, to_yaml};
 use crate::args::{FileFormat, Reading};
 
 pub(super) fn format(
@@ -30,6 +30,9 @@ pub(super) fn format(
              kvctl snapshot restore {name}"
         );
         return Err(Stop::file("this is a snapshot", hint));
+    }
+    if first == to_yaml::FIRST_LINE.as_bytes() {
+        return Ok(FileFormat::Yaml);
     }
     if first.is_empty() || is_json_entry(&first) {
         return Ok(FileFormat::Jsonl);
@@ -52,6 +55,11 @@ pub(super) fn format(
         Err(Stop::file("the file starts with a Markdown code fence", "remove the lines with ```"))
     } else if named == Some(FileFormat::Yaml) && !is_table {
         Ok(FileFormat::Yaml)
+    } else if let Some(format @ (FileFormat::Toml | FileFormat::Properties)) = named
+        && !json.starts_with(b"{")
+        && (first.contains(&b'=') || !csv::has_header(&first))
+    {
+        Ok(format)
     } else if is_range_response(head) {
         range_response(head)
     } else if has_entries && options.skip_bad {
@@ -67,12 +75,12 @@ pub(super) fn format(
         Ok(FileFormat::Json)
     } else if is_table {
         Ok(FileFormat::Csv)
-    } else if ["toml", "ini", "properties"].contains(&extension.as_str()) {
+    } else if extension == "ini" {
         let hint = format!(
             "convert it to JSON, as in {{\"KEY\": \"VALUE\"}}; or store the whole file as one value: kvctl put KEY --file {}",
             shell_name(path)
         );
-        Err(Stop::file(format!(".{extension} files are not supported"), hint))
+        Err(Stop::file(".ini files are not supported", hint))
     } else if let Some(format) = named.or(apparent) {
         Ok(format)
     } else if first.iter().any(|byte| csv::DELIMITERS.contains(byte)) && !options.skip_bad {
@@ -87,6 +95,8 @@ fn named_format(path: &Path) -> Option<FileFormat> {
     match extension(path).as_str() {
         "csv" | "tsv" => Some(FileFormat::Csv),
         "yaml" | "yml" => Some(FileFormat::Yaml),
+        "toml" => Some(FileFormat::Toml),
+        "properties" => Some(FileFormat::Properties),
         "env" => Some(FileFormat::Env),
         _ => path.file_name()?.to_string_lossy().starts_with(".env.").then_some(FileFormat::Env),
     }

@@ -1,11 +1,12 @@
-//! The file formats of `import` and `apply`.
+//! The file formats of `import`, `apply` and `export`.
 //!
 //! ```text
 //! bytes ─► input: decode as UTF-8 ─► detect ─► csv, json or map ─► sink ─► one Item at a time
 //! ```
 //!
 //! Invariants
-//! 1. Memory is bounded by the largest entry, not by the file. Only YAML and `.env` files are read whole, up to a limit.
+//! 1. Memory is bounded by the largest entry, not by the file. Configuration files other than JSON are read whole, up to
+//!    a limit.
 //! 2. Nothing is dropped silently: data that is not imported causes a warning or an error. Revisions and versions are
 //!    exempt, since the store assigns its own.
 //! 3. If the start of a file can be read in two ways, nothing is imported, and the error names the option that decides.
@@ -20,6 +21,7 @@ mod scanner;
 mod sink;
 #[cfg(test)]
 mod tests;
+pub(crate) mod to_yaml;
 
 use std::io::{BufRead, Cursor};
 use std::path::{Path, PathBuf};
@@ -28,7 +30,7 @@ use clap::Parser;
 
 use self::input::Input;
 use self::sink::Sink;
-pub(crate) use self::sink::{Entry, Item, Place, Stop};
+pub(crate) use self::sink::{Collection, Entry, Item, Place, Stop};
 use crate::args::{FileFormat, Reading};
 
 /// The arguments of `import` that determine how a file is read.
@@ -73,6 +75,8 @@ pub(crate) fn read(
         FileFormat::JsonMap => map::json(input, options, sink),
         FileFormat::Yaml => map::yaml(input, options, sink),
         FileFormat::Env => map::env(input, options, sink),
+        FileFormat::Toml => map::toml(input, options, sink),
+        FileFormat::Properties => map::properties(input, options, sink),
         FileFormat::Csv => csv::read(input, &options.csv, sink),
     }
 }

@@ -63,10 +63,19 @@ impl From<String> for Invalid {
     }
 }
 
+/// A value that is stored as several keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Collection {
+    Map,
+    List,
+}
+
 /// A result of reading a file.
 #[derive(Debug)]
 pub(crate) enum Item {
     Entry(Place, Entry),
+    /// The name of a map or a list, whose entries follow.
+    Collection(Bytes, Collection),
     /// A key to delete. The value is empty.
     Deletion(Place, Entry),
     /// An invalid entry. Reading can continue after it.

@@ -1,7 +1,6 @@
-//! Loads the keys that a prefix should have.
+//! Reads the files, and lets later ones override earlier ones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -12,24 +11,70 @@ use kv_units::counted;
 use crate::args::{Apply, KeyForm, Reading};
 use crate::commands::import::{is_skipped, prefixed};
 use crate::failure::Failure;
-use crate::formats::{self, Entry, Item, Place, Stop};
+use crate::formats::{self, Collection, Entry, Item, Place, Stop};
 use crate::output::{cell, narrate};
 
-/// The limits of a file, which is held in memory. They exceed those of a transaction, since only changes are written.
+/// The limits of all files together, which are held in memory. They exceed those of a transaction, since only changes are written.
 const KEYS_MAX: usize = 1_000_000;
 const BYTES_MAX: usize = 64 << 20;
 
-/// The content of a file, with full keys.
-pub(super) struct Wanted {
-    /// The keys and their values, in key order.
-    pub(super) pairs: Vec<(Bytes, Bytes)>,
-    /// The keys that had a lease when they were exported. They are neither written nor pruned.
-    pub(super) leased: BTreeSet<Bytes>,
+/// The amount of data that has been read.
+#[derive(Default)]
+pub(in crate::commands) struct Size {
+    keys: usize,
+    bytes: usize,
 }
 
-type Entries = BTreeMap<Bytes, (Place, Bytes)>;
+impl Size {
+    /// Counts a key, and fails beyond the limits.
+    pub(in crate::commands) fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
+        self.keys += 1;
+        self.bytes += key.len() + value.len();
+        if self.keys > KEYS_MAX || self.bytes > BYTES_MAX {
+            return Err(format!("apply reads at most a million keys and {} MiB", BYTES_MAX >> 20));
+        }
+        Ok(())
+    }
+}
 
-pub(super) async fn load(args: &Apply) -> Result<Wanted, Failure> {
+/// The content of one or more files, with full keys.
+#[derive(Default)]
+pub(super) struct Wanted {
+    pub(super) entries: BTreeMap<Bytes, (Place, Bytes)>,
+    /// The keys that had a lease when they were exported. They are neither written nor pruned.
+    pub(super) leased: BTreeSet<Bytes>,
+    pub(super) collections: BTreeMap<Bytes, Collection>,
+}
+
+impl Wanted {
+    /// Merges the maps of a later file into these. Its lists and values replace whatever had their name.
+    fn override_with(&mut self, later: Self) {
+        for (name, kind) in &later.collections {
+            self.entries.remove(name);
+            if *kind == Collection::List || self.collections.get(name) == Some(&Collection::List) {
+                self.remove_children(name);
+            }
+        }
+        for name in later.entries.keys() {
+            if self.collections.remove(name).is_some() {
+                self.remove_children(name);
+            }
+        }
+        self.entries.extend(later.entries);
+        self.leased.extend(later.leased);
+        self.collections.extend(later.collections);
+    }
+
+    fn remove_children(&mut self, name: &[u8]) {
+        let name = name.strip_suffix(b"/").unwrap_or(name);
+        let [start, end] = [b'/', b'/' + 1].map(|last| Bytes::from([name, &[last]].concat()));
+        self.entries.extract_if(&start..&end, |_, _| true).for_each(drop);
+        self.collections.extract_if(&start..&end, |_, _| true).for_each(drop);
+    }
+}
+
+/// Reads all files. Blocks.
+pub(super) fn load(args: &Apply) -> Result<Wanted, Failure> {
     if args.reading.skip_bad {
         let hint = "correct the file, or use `kvctl import --skip-bad`";
         return Err(Failure::usage(
@@ -37,83 +82,75 @@ pub(super) async fn load(args: &Apply) -> Result<Wanted, Failure> {
             hint,
         ));
     }
-    let (name, prefix) = (lines::name(&args.file), &args.prefix);
-    let (path, options) = (args.file.clone(), Reading { is_strict: true, ..args.reading.clone() });
-    let (entries, leased) = tokio::task::spawn_blocking(move || read(&path, &options))
-        .await
-        .map_err(|error| Failure::io(&name, io::Error::other(error)))?
-        .map_err(|stop| stop.into_failure(&name))?;
-    // A failed download or template leaves an empty file, which must neither pass a check nor prune everything.
-    if entries.is_empty() {
-        let hint = "check the step that produces it; to delete all keys, use `kvctl del --prefix`";
-        return Err(Failure::usage(format!("{name} has no keys"), hint));
+    let (mut wanted, mut sizes) = (Wanted::default(), Default::default());
+    for path in &args.files {
+        let name = lines::name(path);
+        let file = read(path, args, &mut sizes).map_err(|stop| stop.into_failure(&name))?;
+        let is_empty = file.entries.is_empty() && file.collections.is_empty();
+        wanted.override_with(file);
+        // A failed download or template leaves an empty file, which must neither pass a check nor prune everything.
+        if is_empty || wanted.entries.is_empty() {
+            let hint =
+                "check the step that produces it; to delete all keys, use `kvctl del --prefix`";
+            return Err(Failure::usage(format!("{name} has no keys"), hint));
+        }
     }
-    let has_prefix = |key: &Bytes| key.starts_with(prefix.as_bytes());
-    if args.keys.is_none() && entries.keys().all(has_prefix) {
-        return Err(Failure::usage(
-            format!("every key in {name} already starts with {prefix}"),
-            format!(
-                "pass --keys full to store them as they are, or --keys relative to store them under {prefix}{prefix}"
-            ),
-        ));
-    }
-    let full =
-        |key: Bytes| if args.keys == Some(KeyForm::Full) { key } else { prefixed(prefix, &key) };
-    let pairs = entries.into_iter().map(|(key, (place, value))| {
-        let key = full(key);
-        let (problem, hint) = if !has_prefix(&key) {
-            (format!("does not start with {prefix}"), "remove the key, or omit --keys full")
-        } else if key.len() > KEY_BYTES_MAX {
-            (format!("is longer than {KEY_BYTES_MAX} bytes"), "shorten the key")
-        } else {
-            return Ok((key, value));
-        };
-        Err(Failure::usage(format!("{name} {place}: \"{}\" {problem}", cell(&key)), hint))
-    });
-    Ok(Wanted {
-        pairs: pairs.collect::<Result<_, _>>()?,
-        leased: leased.into_iter().map(full).collect(),
-    })
+    Ok(wanted)
 }
 
-/// Returns the entries, and separately the keys that had a lease.
-fn read(path: &Path, options: &Reading) -> Result<(Entries, Vec<Bytes>), Stop> {
-    let stop = |place, reason, hint: &str| {
-        Err(Stop::Unreadable { place: Some(place), reason, hint: hint.to_owned() })
+fn read(path: &Path, args: &Apply, [entries, collections]: &mut [Size; 2]) -> Result<Wanted, Stop> {
+    const SPLIT: &str = "split the file, or use `kvctl import`";
+    let stop =
+        |place, reason, hint: &str| Stop::Unreadable { place, reason, hint: hint.to_owned() };
+    let prefix = &args.prefix;
+    let full = |key: &Bytes| {
+        if args.keys == Some(KeyForm::Full) { key.clone() } else { prefixed(prefix, key) }
     };
-    let (mut entries, mut bytes, mut leased) = (BTreeMap::new(), 0, Vec::new());
+    let needs_structure = args.files.len() > 1 || args.reading.lists.is_some();
+    let (mut file, options) =
+        (Wanted::default(), Reading { is_strict: true, ..args.reading.clone() });
     let reader = Lines::open(path).map_err(Stop::Io)?.into_reader();
-    formats::read(reader, path, options, &mut |item| {
+    formats::read(reader, path, &options, &mut |item| {
         match item {
-            Item::Entry(place, Entry { key, value, leased: had_lease }) => {
-                bytes += key.len() + value.len();
-                if is_skipped(&key, had_lease, false) {
-                    leased.push(key);
-                } else if let Some((earlier, _)) = entries.insert(key.clone(), (place, value)) {
+            Item::Entry(place, Entry { key, value, leased }) => {
+                entries.add(&key, &value).map_err(|reason| stop(Some(place), reason, SPLIT))?;
+                if is_skipped(&key, leased, false) {
+                    file.leased.insert(full(&key));
+                } else if let Some((earlier, _)) = file.entries.insert(full(&key), (place, value)) {
                     let reason = format!("\"{}\" is already defined on {earlier}", cell(&key));
-                    return stop(place, reason, "remove one of the two");
-                }
-                if entries.len() + leased.len() > KEYS_MAX || bytes > BYTES_MAX {
-                    let reason =
-                        format!("apply reads at most a million keys and {} MiB", BYTES_MAX >> 20);
-                    return stop(place, reason, "split the file, or use `kvctl import`");
+                    return Err(stop(Some(place), reason, "remove one of the two"));
                 }
             }
+            Item::Collection(name, kind) if needs_structure => {
+                collections.add(&name, &[]).map_err(|reason| stop(None, reason, SPLIT))?;
+                file.collections.insert(full(&name), kind);
+            }
+            Item::Collection(..) => {}
             Item::Deletion(place, _) => {
-                return stop(place, "it deletes a key".to_owned(), "use `kvctl import`");
+                return Err(stop(Some(place), "it deletes a key".to_owned(), "use `kvctl import`"));
             }
-            Item::Invalid { place, reason, fix } => return stop(place, reason, fix),
+            Item::Invalid { place, reason, fix } => return Err(stop(Some(place), reason, fix)),
             Item::Warning(place, text) => {
                 narrate(&format!("warning: {} {place}: {text}", lines::name(path)));
             }
         }
         Ok(())
     })?;
-    if !leased.is_empty() {
+    if !file.leased.is_empty() {
         narrate(&format!(
             "skipping {} that had a lease, and would never expire",
-            counted(leased.len() as u64, "key")
+            counted(file.leased.len() as u64, "key")
         ));
     }
-    Ok((entries, leased))
+    for (key, (place, _)) in &file.entries {
+        let (problem, hint) = if !key.starts_with(prefix.as_bytes()) {
+            (format!("does not start with {prefix}"), "remove the key, or omit --keys full")
+        } else if key.len() > KEY_BYTES_MAX {
+            (format!("is longer than {KEY_BYTES_MAX} bytes"), "shorten the key")
+        } else {
+            continue;
+        };
+        return Err(stop(Some(*place), format!("\"{}\" {problem}", cell(key)), hint));
+    }
+    Ok(file)
 }

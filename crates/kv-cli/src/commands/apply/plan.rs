@@ -9,6 +9,7 @@ use super::file::Wanted;
 use crate::args::Apply;
 use crate::changes::Preview;
 use crate::failure::Failure;
+use crate::formats::Collection;
 
 /// No node accepts a larger transaction.
 const BYTES_MAX: usize = 16 << 20;
@@ -37,6 +38,8 @@ pub(super) struct Plan {
     pub(super) unchanged: Vec<Step>,
     /// The number of keys that stay although the file does not have them.
     pub(super) kept: u64,
+    /// The first of those that a reader would take for a part of a list.
+    pub(super) stale_item: Option<Bytes>,
     /// The size of the writes.
     bytes: usize,
 }
@@ -44,20 +47,34 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) fn empty(range: KeyRange) -> Self {
         let (created, updated, deleted, unchanged) = Default::default();
-        Self { range, revision: 0, created, updated, deleted, unchanged, kept: 0, bytes: 0 }
+        Self {
+            range,
+            revision: 0,
+            created,
+            updated,
+            deleted,
+            unchanged,
+            kept: 0,
+            stale_item: None,
+            bytes: 0,
+        }
     }
 
     /// Compares the prefix with a file, and prints each change.
     pub(super) async fn new(
         kv: &Client,
         args: &Apply,
-        Wanted { pairs, leased }: Wanted,
+        Wanted { entries, leased, collections }: Wanted,
         mut preview: Preview<'_>,
     ) -> Result<Self, Failure> {
         let range = kv_client_core::prefix(args.prefix.as_bytes());
         let mut stored = kv.range(range.clone()).stream();
         let mut plan = Self::empty(range);
-        let mut wanted = pairs.into_iter().peekable();
+        let mut wanted = entries.into_iter().map(|(key, (_place, value))| (key, value)).peekable();
+        let is_in_list = |key: &[u8]| {
+            let mut ends = (0..=key.len()).filter(|end| matches!(key.get(*end), None | Some(b'/')));
+            ends.any(|end| collections.get(&key[..end]) == Some(&Collection::List))
+        };
         loop {
             let current = stored.try_next().await.map_err(Failure::Read)?;
             let is_missing = |key: &Bytes| current.as_ref().is_none_or(|it| *key < it.key);
@@ -66,6 +83,9 @@ impl Plan {
             }
             let Some(current) = current else { break };
             let value = wanted.next_if(|(key, _)| *key == current.key).map(|(_, value)| value);
+            if value.is_none() && !args.prune && current.lease == 0 && is_in_list(&current.key) {
+                plan.stale_item.get_or_insert_with(|| current.key.clone());
+            }
             if value.is_none() && leased.contains(&current.key) {
                 plan.kept += 1;
             } else {

@@ -346,6 +346,7 @@ fn read(
                 let _permit = permit.map_err(|_closed| Stop::Cancelled)?;
                 Message::Line(Line { place, key, value: is_put.then_some(value), _permit })
             }
+            Item::Collection(..) => return Ok(()),
             Item::Invalid { place, reason, fix } => Message::Invalid { place, reason, fix },
             Item::Warning(place, text) => Message::Warning(place, text),
         };

@@ -21,14 +21,26 @@ pub(super) fn read(reader: impl BufRead, keys: &mut Keys<'_, '_>) -> Result<(), 
 }
 
 fn object<R: BufRead>(scanner: &mut Scanner<R>, keys: &mut Keys<'_, '_>) -> Result<(), Stop> {
-    scanner.object(|scanner, name| {
-        let (line, keeps_json) = (scanner.line(), keys.keeps_json());
-        if scanner.peek()? == Some(b'{') && !keeps_json {
-            keys.map(line, name, |keys| object(scanner, keys))
-        } else {
-            keys.value(line, name, value(scanner.value()?, keeps_json))
-        }
-    })
+    scanner.object(|scanner, name| field(scanner, name, keys))
+}
+
+fn field<R: BufRead>(
+    scanner: &mut Scanner<R>,
+    name: &str,
+    keys: &mut Keys<'_, '_>,
+) -> Result<(), Stop> {
+    let (line, keeps_json) = (scanner.line(), keys.keeps_json());
+    match scanner.peek()? {
+        Some(b'{') if !keeps_json => keys.map(line, name, |keys| object(scanner, keys)),
+        Some(b'[') if keys.splits_lists() => keys.list(line, name, |keys| {
+            let mut count = 0_u64;
+            scanner.array(|scanner| {
+                count += 1;
+                field(scanner, &(count - 1).to_string(), keys)
+            })
+        }),
+        _ => keys.value(line, name, value(scanner.value()?, keeps_json)),
+    }
 }
 
 fn value(text: Vec<u8>, keeps_json: bool) -> Value {
@@ -42,7 +54,8 @@ fn value(text: Vec<u8>, keeps_json: bool) -> Value {
         }
         Err(_) if text == b"null" => Value::Null { problem: "is null" },
         Err(_) if keeps_json => Value::Text(text.into()),
-        Err(_) => Value::Text(compact(text).into()),
+        Err(_) if text.starts_with(b"[") => Value::List(compact(text).into()),
+        Err(_) => Value::Text(text.into()),
     }
 }
 

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use kv_client_core::KEY_BYTES_MAX;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::args::{Nulls, Reading};
-use crate::formats::sink::{Entry, Invalid, Place, Sink, Stop, excerpt};
+use crate::args::{Lists, Nulls, Reading};
+use crate::formats::sink::{Collection, Entry, Invalid, Item, Place, Sink, Stop, excerpt};
 
 /// The maximum nesting of maps and lists, which bounds the recursion.
 pub(super) const DEPTH_MAX: usize = 64;
@@ -16,12 +16,23 @@ pub(super) const DEPTH_MAX: usize = 64;
 pub(super) const NAMES_MAX: usize = 1_000_000;
 
 const NULL_FIX: &str = "put the value in quotes, or choose --nulls empty or --nulls skip";
+const EMPTY_MAP_FIX: &str = "write `true` if it turns a feature on, as Traefik's `tls` does; otherwise remove it, or write \"{}\" in quotes";
+const DOCUMENTS_FIX: &str = "save each document as a file, and pass those that you need to `kvctl apply`: later files override earlier ones";
+const LISTS_HINT: &str = "each list is stored as one JSON value; pass --lists keys for a key per item, as Traefik and confd need, or --lists json to confirm";
 
 /// A value that is not split into further keys. A problem completes the sentence "the value of KEY".
+#[derive(Clone)]
 pub(super) enum Value {
     Text(Bytes),
-    Null { problem: &'static str },
-    Invalid { problem: &'static str, fix: &'static str },
+    /// A list in JSON.
+    List(Bytes),
+    Null {
+        problem: &'static str,
+    },
+    Invalid {
+        problem: &'static str,
+        fix: &'static str,
+    },
 }
 
 #[derive(Clone, Copy)]
@@ -57,12 +68,25 @@ pub(super) struct Keys<'a, 'b> {
     siblings: Names,
     /// The keys of the whole file.
     keys: Names,
+    /// The number of entries so far, valid or not.
+    entries: u64,
+    /// The line on which the current document starts, unless it is the first.
+    document: u64,
 }
 
 impl<'a, 'b> Keys<'a, 'b> {
     pub(super) fn new(options: &'a Reading, sink: &'a mut Sink<'b>) -> Self {
         let (siblings, keys) = Default::default();
-        Self { options, sink, path: String::new(), depth: 0, siblings, keys }
+        Self {
+            options,
+            sink,
+            path: String::new(),
+            depth: 0,
+            siblings,
+            keys,
+            entries: 0,
+            document: 0,
+        }
     }
 
     /// Returns whether maps and nulls are stored as JSON text.
@@ -70,9 +94,22 @@ impl<'a, 'b> Keys<'a, 'b> {
         self.options.json_values
     }
 
-    /// Starts another document, which may add keys to the maps of earlier ones.
-    pub(super) fn start_document(&mut self) {
+    /// Returns whether each item of a list gets a key.
+    pub(super) fn splits_lists(&self) -> bool {
+        self.options.lists == Some(Lists::Keys)
+    }
+
+    /// Starts a document, which may add keys to the maps of earlier ones.
+    pub(super) fn start_document(&mut self, line: u64) -> Result<(), Stop> {
         self.siblings = Names::default();
+        if self.entries == 0 {
+            return Ok(());
+        }
+        self.document = line;
+        let text = format!(
+            "the file has several documents, and all are read; if they are profiles, {DOCUMENTS_FIX}"
+        );
+        self.sink.warn(Place::line(line), &text)
     }
 
     /// Returns whether the current map has a field of this name.
@@ -87,6 +124,45 @@ impl<'a, 'b> Keys<'a, 'b> {
         name: &str,
         read: impl FnOnce(&mut Self) -> Result<(), Stop>,
     ) -> Result<(), Stop> {
+        let entries = self.entries;
+        let fields = self.nest(line, name, Collection::Map, read)?;
+        if self.entries > entries {
+            return Ok(());
+        }
+        // Its mere presence may mean something: without `tls: {}`, Traefik serves a route in plain text.
+        let key = format!("{}{name}", self.path);
+        if self.splits_lists() {
+            let problem = "is a map without values, so no key would show that it exists";
+            return self.emit(line, key, Value::Invalid { problem, fix: EMPTY_MAP_FIX }, None);
+        }
+        let result = if fields == 0 {
+            "is stored as {}, which its reader may ignore"
+        } else {
+            "gets no key"
+        };
+        let text = format!("the empty map {:?} {result}; {EMPTY_MAP_FIX}", excerpt(&key));
+        self.sink.warn(Place::line(line), &text)?;
+        if fields == 0 { self.emit(line, key, Value::Text("{}".into()), None) } else { Ok(()) }
+    }
+
+    /// Adds a list, whose items `read` must add as the fields 0, 1 and so on.
+    pub(super) fn list(
+        &mut self,
+        line: u64,
+        name: &str,
+        read: impl FnOnce(&mut Self) -> Result<(), Stop>,
+    ) -> Result<(), Stop> {
+        self.nest(line, name, Collection::List, read).map(drop)
+    }
+
+    /// Returns the number of fields that `read` has added.
+    fn nest(
+        &mut self,
+        line: u64,
+        name: &str,
+        kind: Collection,
+        read: impl FnOnce(&mut Self) -> Result<(), Stop>,
+    ) -> Result<usize, Stop> {
         let key = format!("{}{name}", self.path);
         if self.depth == DEPTH_MAX {
             return Err(too_deep(line));
@@ -100,13 +176,14 @@ impl<'a, 'b> Keys<'a, 'b> {
             return Err(Stop::at(line, repeated(&key, earlier.line), "merge the two definitions"));
         }
         let path = if name.ends_with('/') { key.clone() } else { format!("{key}/") };
+        self.sink.item(Item::Collection(key.into(), kind))?;
         let outer = (mem::replace(&mut self.path, path), mem::take(&mut self.siblings));
         self.depth += 1;
         read(self)?;
         self.depth -= 1;
-        let is_empty = self.siblings.0.is_empty();
+        let fields = self.siblings.0.len();
         (self.path, self.siblings) = outer;
-        if is_empty { self.emit(line, key, Value::Text("{}".into()), None) } else { Ok(()) }
+        Ok(fields)
     }
 
     /// Adds a field of the current map.
@@ -127,21 +204,34 @@ impl<'a, 'b> Keys<'a, 'b> {
             let reason = repeated(&key, earlier.line);
             // Only a flat file can be read as a sequence of writes.
             if self.options.is_strict || is_nested || earlier.is_nested {
-                return self.sink.entry(place, Err(Invalid::new(reason, "remove one of the two")));
+                let invalid = if earlier.line < self.document {
+                    Invalid::new(
+                        format!("the file has several documents, and {reason}"),
+                        DOCUMENTS_FIX,
+                    )
+                } else {
+                    Invalid::new(reason, "remove one of the two")
+                };
+                self.entries += 1;
+                return self.sink.entry(place, Err(invalid));
             }
             self.sink.warn(place, &format!("{reason}; the last value wins"))?;
+        }
+        if matches!(value, Value::List(_)) && self.options.lists.is_none() {
+            self.sink.warn(place, LISTS_HINT)?;
         }
         let invalid = |problem, fix| {
             Err(Invalid::new(format!("the value of {:?} {problem}", excerpt(&key)), fix))
         };
         let value = match (value, self.options.nulls) {
-            (Value::Text(text), _) => Ok(text),
+            (Value::Text(text) | Value::List(text), _) => Ok(text),
             (Value::Null { .. }, Some(Nulls::Skip)) => return Ok(()),
             (Value::Null { .. }, Some(Nulls::Empty)) => Ok(Bytes::new()),
             (Value::Null { .. }, None) if self.keeps_json() => Ok("null".into()),
             (Value::Null { problem }, None) => invalid(problem, NULL_FIX),
             (Value::Invalid { problem, fix }, _) => invalid(problem, fix),
         };
+        self.entries += 1;
         self.sink.entry(place, value.map(|value| Entry { key: key.into(), value, leased: false }))
     }
 }

@@ -1,4 +1,4 @@
-//! Configuration files: maps of names to values, in JSON, YAML or `.env` syntax.
+//! Configuration files: maps of names to values, in JSON, YAML, TOML, `.env` or `.properties` syntax.
 //!
 //! Half a configuration is worse than none, so a file is checked before any of it is emitted. JSON is streamed, and only its
 //! start is checked. Messages quote names but never values, which may be secrets.
@@ -6,19 +6,23 @@
 mod env;
 mod json;
 mod keys;
+mod node;
+mod properties;
+mod toml;
 mod yaml;
-mod yaml_node;
 
 use std::io::Read as _;
 
 pub(super) use self::env::is_assignment;
 use self::keys::Keys;
 use super::input::{HEAD_BYTES, Input};
-use super::sink::{Item, Sink, Stop};
+use super::sink::{Item, Place, Sink, Stop};
 use crate::args::Reading;
 
 /// The maximum size of a file that is read whole.
 const TEXT_BYTES_MAX: u64 = 64 << 20;
+/// Lower, because the parser builds a tree of the whole file.
+const TOML_BYTES_MAX: u64 = 8 << 20;
 
 pub(super) fn json(mut input: Input, options: &Reading, sink: &mut Sink<'_>) -> Result<(), Stop> {
     let head = input.head()?;
@@ -31,24 +35,50 @@ pub(super) fn json(mut input: Input, options: &Reading, sink: &mut Sink<'_>) -> 
 }
 
 pub(super) fn yaml(input: Input, options: &Reading, sink: &mut Sink<'_>) -> Result<(), Stop> {
-    let text = whole_text(input, "YAML")?;
+    let text = utf8(whole(input, "YAML", TEXT_BYTES_MAX)?)?;
     read_checked(options, sink, |keys| yaml::read(&text, keys))
 }
 
 pub(super) fn env(input: Input, options: &Reading, sink: &mut Sink<'_>) -> Result<(), Stop> {
-    let text = whole_text(input, ".env")?.replace("\r\n", "\n").replace('\r', "\n");
+    let text = unix_lines(&utf8(whole(input, ".env", TEXT_BYTES_MAX)?)?);
     read_checked(options, sink, |keys| env::read(&text, keys))
 }
 
-fn whole_text(input: Input, format: &str) -> Result<String, Stop> {
+pub(super) fn toml(input: Input, options: &Reading, sink: &mut Sink<'_>) -> Result<(), Stop> {
+    let fields = toml::parse(&unix_lines(&utf8(whole(input, "TOML", TOML_BYTES_MAX)?)?))?;
+    read_checked(options, sink, |keys| fields.iter().try_for_each(|it| it.add_to(keys)))
+}
+
+pub(super) fn properties(input: Input, options: &Reading, sink: &mut Sink<'_>) -> Result<(), Stop> {
+    let mut bytes = whole(input, ".properties", TEXT_BYTES_MAX)?;
+    if let Err(error) = str::from_utf8(&bytes) {
+        let line = bytes[..error.valid_up_to()].split(|it| *it == b'\n').count();
+        sink.warn(
+            Place::line(line as u64),
+            "not UTF-8, so the file is read as ISO 8859-1, as in Java",
+        )?;
+        bytes = String::from_iter(bytes.into_iter().map(char::from)).into();
+    }
+    let text = unix_lines(&utf8(bytes)?);
+    read_checked(options, sink, |keys| properties::read(&text, keys))
+}
+
+fn whole(input: Input, format: &str, bytes_max: u64) -> Result<Vec<u8>, Stop> {
     let mut bytes = Vec::new();
-    input.into_reader().take(TEXT_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > TEXT_BYTES_MAX {
-        let limit = kv_units::show_size(TEXT_BYTES_MAX);
-        let reason = format!("a {format} file may have at most {limit}");
+    input.into_reader().take(bytes_max + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > bytes_max {
+        let reason = format!("a {format} file may have at most {}", kv_units::show_size(bytes_max));
         return Err(Stop::file(reason, "split it, or convert it to JSON"));
     }
-    // The YAML parser would take a zero byte for the end of the file.
+    Ok(bytes)
+}
+
+fn unix_lines(text: &str) -> String {
+    text.replace("\r\n", "\n").replace('\r', "\n")
+}
+
+fn utf8(bytes: Vec<u8>) -> Result<String, Stop> {
+    // Zero bytes are a sign of a binary or damaged file.
     let text = String::from_utf8(bytes).ok().filter(|it| !it.contains('\0'));
     text.ok_or_else(|| Stop::file("not UTF-8 text", "save the file as UTF-8"))
 }

@@ -1,4 +1,4 @@
-//! Tests of configuration files: YAML, JSON maps and `.env`.
+//! Tests of configuration files: YAML, JSON maps, TOML, `.env` and `.properties`.
 
 use super::*;
 
@@ -18,11 +18,12 @@ fn yaml_and_json_give_the_same_keys() {
         "no={}",
         "dir/a=[]",
     ];
+    let warnings = ["warning…--lists keys", "warning…the empty map \"no\" is stored as {}"];
     for (name, text) in [("a.yml", yaml), ("-", yaml), ("a.jsonc", json), ("-", json)] {
         for ending in ["\n", "\r\n", "\r"] {
-            check(name, text.replace('\n', ending), &pairs, &[]);
+            check(name, text.replace('\n', ending), &pairs, &warnings);
         }
-        check(name, utf16(text, u16::to_le_bytes), &pairs, &[]);
+        check(name, utf16(text, u16::to_le_bytes), &pairs, &warnings);
     }
 }
 
@@ -50,7 +51,12 @@ fn json_values_keeps_each_top_level_value_whole() {
 #[test]
 fn configuration_is_not_mistaken_for_an_export() {
     check("-", r#"{"header":{"title":"a"}}"#, &["header/title=a"], &[]);
-    check("-", "{\"tags\": [\n  {\"key\": \"a\"}\n]}", &[r#"tags=[{"key":"a"}]"#], &[]);
+    check(
+        "- --lists json",
+        "{\"tags\": [\n  {\"key\": \"a\"}\n]}",
+        &[r#"tags=[{"key":"a"}]"#],
+        &[],
+    );
     check("a.yml", "a: id,key,value\n", &["a=id,key,value"], &[]);
     check(".env", "A=id,key,value\n", &["A=id,key,value"], &[]);
     check("-", r#"{"name":"a","value":"1"}"#, &[], &["missing \"key\"…--format json-map"]);
@@ -71,13 +77,19 @@ fn exports_are_not_mistaken_for_configuration() {
 #[test]
 fn yaml_values_are_stored_as_written() {
     let text = "# settings\r\n---\r\na/b: no\r\nc: 1.10\r\nd: 'null'\r\ne: !!str\r\nf: |\r\n  x\r\n  y\r\n---\r\n7: 007\r\n";
-    check("x.yaml", text, &["a/b=no", "c=1.10", "d=null", "e=", "f=x\ny\n", "7=007"], &[]);
+    check(
+        "x.yaml",
+        text,
+        &["a/b=no", "c=1.10", "d=null", "e=", "f=x\ny\n", "7=007"],
+        &["several documents"],
+    );
     let list = r#"on=["NO","007","22:22",1.10,"1",true,null]"#;
-    check("-", "on: [NO, 007, 22:22, 1.10, '1', true, ~]", &[list], &[]);
-    check("-", "on: [False, TRUE, 'False']", &[r#"on=[false,true,"False"]"#], &[]);
+    check("- --lists json", "on: [NO, 007, 22:22, 1.10, '1', true, ~]", &[list], &[]);
+    check("- --lists json", "on: [False, TRUE, 'False']", &[r#"on=[false,true,"False"]"#], &[]);
     check("x.yml", "<<: a\n!!int 1: b\n~: c", &["<<=a", "1=b", "~=c"], &[]);
     for (value, problem) in [
-        ("!!binary aGk=", "has a tag"),
+        ("!!binary a", "is not base64"),
+        ("!int 1", "has a tag"),
         ("[!vault {a: 1}]", "has a tag"),
         ("~", "is null"),
         ("#fff", "is missing"),
@@ -104,13 +116,13 @@ fn nulls_need_a_decision() {
     for text in ["a:\n  b: null\nc: 1", "a:\n  b:\nc: 1", r#"{"a":{"b":null},"c":1}"#] {
         check("-", text, &[], &["\"a/b\"…--nulls"]);
         check("- --nulls empty", text, &["a/b=", "c=1"], &[]);
-        check("- --nulls skip", text, &["c=1"], &[]);
+        check("- --nulls skip", text, &["c=1"], &["the empty map \"a\" gets no key"]);
     }
 }
 
 #[test]
 fn only_flat_files_may_repeat_a_key() {
-    for text in ["a: 1\na: 2", "a: 1\n---\na: 2", "{\"a\":\"1\",\n\"a\":\"2\"}", "a=1\na=2"] {
+    for text in ["a: 1\na: 2", "{\"a\":\"1\",\n\"a\":\"2\"}", "a=1\na=2"] {
         check(
             "-",
             text,
@@ -129,7 +141,8 @@ fn only_flat_files_may_repeat_a_key() {
     ] {
         check("-", text, &[], &["is already defined on line 1"]);
     }
-    check("-", "a: {b: 1}\n---\na: {c: 2}\n---\n", &["a/b=1", "a/c=2"], &[]);
+    check("-", "a: {b: 1}\n---\na: {c: 2}\n---\n", &["a/b=1", "a/c=2"], &["several documents"]);
+    check("-", "a: 1\n---\na: 2", &["a=1", "a=2"], &["several documents", "the last value wins"]);
 }
 
 #[test]
@@ -230,6 +243,77 @@ fn env_errors_name_the_cause_but_not_the_value() {
         check(".env", &text, &[], &[&format!("line 2…{message}")]);
         assert!(!read_text(".env", text).messages[0].contains("secret"), "{line}");
     }
+}
+
+#[test]
+fn profiles_are_named_as_documents() {
+    check(
+        "-",
+        "a: {b: 1}\n---\na: {b: 2}",
+        &[],
+        &["line 3: the file has several documents…later files override"],
+    );
+    check("a.properties", "a=1\n#---\nb=2", &["a=1", "b=2"], &["warning line 2…several documents"]);
+    check("-", "---\n# license\n---\na: 1\n---\n", &["a=1"], &[]);
+    check("a.properties", "a=1\n# ---\n#-----\nb=2", &["a=1", "b=2"], &[]);
+}
+
+#[test]
+fn standard_tags_are_resolved() {
+    for (value, stored) in [
+        ("!!binary |\n  aGVs\n  bG8=", "hello"),
+        ("!!timestamp 2001-12-14", "2001-12-14"),
+        ("!<tag:yaml.org,2002:int> '7'", "7"),
+        (
+            "[!!int '1', !!float 1.10, !!bool 'true', !!null '', !!str 1]",
+            r#"[1,1.10,true,null,"1"]"#,
+        ),
+        ("!!set {x, y}", r#"["x","y"]"#),
+        ("!!omap [y: 1, x: 2]", r#"[{"y":1},{"x":2}]"#),
+    ] {
+        check("a.yml --lists json", format!("a: {value}"), &[&format!("a={stored}")], &[]);
+    }
+    check("a.yml", "a: !!null", &[], &["is null"]);
+    check("a.yml", "a: !!set {x: 1}", &[], &["has a tag"]);
+}
+
+#[test]
+fn brackets_may_close_under_their_key() {
+    let text = "a:\n  b: [\n    \"x\",\n    'y'\n  ]\n  c: {\n    \"d\": \"z\"\n  }\n";
+    check("- --lists json", text, &[r#"a/b=["x","y"]"#, "a/c/d=z"], &[]);
+}
+
+#[test]
+fn toml_values_are_stored_as_written() {
+    let text = "z = 'id,key,value'\n[db]\nport = +5_432\nv = 1.10\nmode = 0o750\n\"a.b\".at = 1979-05-27 07:32:00\ns = \"\"\"\nx\n\\u00e9\"\"\"\n";
+    let pairs = [
+        "z=id,key,value",
+        "db/port=5432",
+        "db/v=1.10",
+        "db/mode=0o750",
+        "db/a.b/at=1979-05-27 07:32:00",
+        "db/s=x\né",
+    ];
+    for name in ["a.toml", "- --format toml"] {
+        check(name, text.replace('\n', "\r\n"), &pairs, &[]);
+        check(name, utf16(text, u16::to_le_bytes), &pairs, &[]);
+    }
+    check("a.toml", "a = 1\na = 2", &[], &["line 2: not TOML"]);
+    assert!(!read_text("a.toml", "a = secret").messages[0].contains("secret"));
+    check("a.toml", format!("{}a = 1", "a.".repeat(70)), &[], &["deeper than 64"]);
+    let large = read_from("a.toml", Cursor::new(vec![b'#'; (8 << 20) + 1]));
+    assert!(large.messages[0].contains("at most 8"), "{large:?}");
+}
+
+#[test]
+fn properties_are_read_as_java_reads_them() {
+    let text = "# C:\\users\n\ta.b : x # y\nc\\ d \\\n  = \\u00e9\\\n  é\\\"\nflag\nurl=${a.b}\\";
+    let pairs = ["a.b=x # y", "c d=éé\"", "flag=", "url=${a.b}"];
+    for ending in ["\n", "\r\n", "\r"] {
+        check("a.properties", text.replace('\n', ending), &pairs, &[]);
+    }
+    check("a.properties", b"a=1\nb=\xe9", &["a=1", "b=é"], &["line 2…ISO 8859-1"]);
+    check("a.properties", "a=1\nb=C:\\users", &[], &["invalid line 2"]);
 }
 
 proptest! {

@@ -1,6 +1,8 @@
 //! Tests of detection and parsing across the formats.
 
 mod config;
+mod layout;
+mod round_trip;
 
 use std::io::{self, BufReader, Read as _};
 
@@ -35,6 +37,7 @@ fn read_from(arguments: &str, reader: impl BufRead + Send + 'static) -> Outcome 
     let ended = read(Box::new(reader), &arguments.file, &arguments.options, &mut |item| {
         match item {
             Item::Entry(_, entry) => outcome.entries.push(entry),
+            Item::Collection(..) => {}
             Item::Deletion(place, entry) => {
                 outcome.messages.push(format!("deletion {place}: {entry:?}"))
             }

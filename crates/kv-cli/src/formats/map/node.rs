@@ -1,4 +1,4 @@
-//! A YAML value whose scalars keep their text, so that `no` and `1.10` are stored as they are written.
+//! A YAML or TOML value whose scalars keep their text, so that `no` and `1.10` are stored as they are written.
 
 use std::rc::Rc;
 
@@ -7,8 +7,10 @@ use serde::de::IgnoredAny;
 use super::keys::{Keys, Value};
 use crate::formats::sink::Stop;
 
-const TAGGED: Value =
-    Value::Invalid { problem: "has a tag", fix: "remove the tag, or put the value in quotes" };
+const NOT_JSON: Value = Value::Invalid {
+    problem: "has a tag, which JSON cannot hold",
+    fix: "remove the tag, or put the value in quotes",
+};
 
 /// A value. Clones share their content.
 #[derive(Clone)]
@@ -18,8 +20,8 @@ pub(super) enum Node {
     String(Rc<str>),
     List(Rc<[Self]>),
     Map(Rc<[Field]>),
-    /// A value with a tag such as `!vault`, whose meaning only its application knows.
-    Tagged,
+    /// Binary data, or a value with an unknown tag.
+    Tagged(Rc<Value>),
 }
 
 #[derive(Clone)]
@@ -37,13 +39,27 @@ impl Field {
                 return keys
                     .map(*line, name, |keys| fields.iter().try_for_each(|it| it.add_to(keys)));
             }
+            Node::List(items) if keys.splits_lists() => {
+                let item = |(index, value): (usize, &Node)| Self {
+                    line: *line,
+                    name: index.to_string().into(),
+                    value: value.clone(),
+                };
+                return keys.list(*line, name, |keys| {
+                    items.iter().enumerate().map(item).try_for_each(|it| it.add_to(keys))
+                });
+            }
             Node::Plain(text) if text.is_empty() => {
                 Value::Null { problem: "is missing, or is a comment because it starts with #" }
             }
             Node::Plain(text) if is_null(text) => Value::Null { problem: "is null" },
             Node::Plain(text) | Node::String(text) => Value::Text(text.to_string().into()),
-            Node::List(_) | Node::Map(_) | Node::Tagged => {
-                value.to_json().map_or(TAGGED, |json| Value::Text(json.into()))
+            Node::Tagged(value) => Value::clone(value),
+            Node::List(_) if !keys.keeps_json() => {
+                value.to_json().map_or(NOT_JSON, |json| Value::List(json.into()))
+            }
+            Node::List(_) | Node::Map(_) => {
+                value.to_json().map_or(NOT_JSON, |json| Value::Text(json.into()))
             }
         };
         keys.value(*line, name, value)
@@ -55,12 +71,16 @@ impl Node {
         matches!(self, Self::Plain(_) | Self::String(_))
     }
 
+    pub(super) fn is_null(&self) -> bool {
+        matches!(self, Self::Plain(text) if is_null(text))
+    }
+
     /// Returns the number of nested maps and lists.
     pub(super) fn depth(&self) -> usize {
         match self {
             Self::List(items) => 1 + items.iter().map(Self::depth).max().unwrap_or(0),
             Self::Map(fields) => 1 + fields.iter().map(|it| it.value.depth()).max().unwrap_or(0),
-            Self::Plain(_) | Self::String(_) | Self::Tagged => 0,
+            Self::Plain(_) | Self::String(_) | Self::Tagged(_) => 0,
         }
     }
 
@@ -87,7 +107,7 @@ impl Node {
                 let fields: Option<Vec<_>> = fields.iter().map(field).collect();
                 format!("{{{}}}", fields?.join(","))
             }
-            Self::Tagged => return None,
+            Self::Tagged(_) => return None,
         })
     }
 }

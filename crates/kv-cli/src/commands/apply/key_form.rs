@@ -1,0 +1,52 @@
+//! Detects a file whose keys already include the prefix, as those of an export do.
+//!
+//! A section may also be named like the prefix on purpose, so the stored keys decide.
+
+use std::collections::BTreeSet;
+
+use futures::TryStreamExt as _;
+use kv_client_core::Client;
+use kv_jsonl::lines;
+
+use super::file::Wanted;
+use crate::args::Apply;
+use crate::failure::Failure;
+use crate::output::cell;
+
+/// Fails if `--keys` is needed to tell what the user means.
+pub(super) async fn check(kv: &Client, args: &Apply, wanted: &Wanted) -> Result<(), Failure> {
+    if args.keys.is_some() {
+        return Ok(());
+    }
+    let prefix = &args.prefix;
+    let as_written = wanted.entries.keys().map(|key| &key[prefix.len()..]);
+    let doubtful = BTreeSet::from_iter(as_written.filter(|key| key.starts_with(prefix.as_bytes())));
+    if doubtful.is_empty() {
+        return Ok(());
+    }
+    // Those that would be created under the doubled prefix, and those that exist as written, but would be left behind.
+    let (mut created, mut abandoned) = (doubtful.clone(), BTreeSet::new());
+    let mut stored = kv.range(kv_client_core::prefix(prefix.as_bytes())).keys_only().stream();
+    while let Some(found) = stored.try_next().await.map_err(Failure::Read)? {
+        if wanted.entries.contains_key(&found.key) {
+            created.remove(&found.key[prefix.len()..]);
+        } else {
+            abandoned.extend(doubtful.get(&*found.key).copied());
+        }
+    }
+    let is_settled = created.is_empty() && abandoned.is_empty();
+    let subject = if doubtful.len() == wanted.entries.len() && !is_settled {
+        "every key".to_owned()
+    } else if let Some(moved) = created.intersection(&abandoned).next() {
+        format!("the existing key \"{}\"", cell(moved))
+    } else {
+        return Ok(());
+    };
+    let files = Vec::from_iter(args.files.iter().map(|it| lines::name(it))).join(", ");
+    Err(Failure::usage(
+        format!("{subject} in {files} already starts with {prefix}"),
+        format!(
+            "pass --keys full to store them as they are, or --keys relative to store them under {prefix}{prefix}"
+        ),
+    ))
+}
