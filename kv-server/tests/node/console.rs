@@ -223,6 +223,8 @@ fn visitors_see_only_what_they_may_read() {
             assert_eq!(ci.status(&request, b"").await, 403, "{route}");
             assert_eq!(ci.with("cookie", "").status(&request, b"").await, 401, "{route}");
         }
+        assert_eq!(ci.status("POST /api/yaml?key=app/a", b"a: [\xff").await, 200);
+        assert_eq!(ci.status("POST /api/yaml?key=team/red/a", b"a: 1").await, 403);
         assert_eq!(ci.status("POST /api/diff?key=app/a&old=now", b"draft").await, 200);
         assert_eq!(ci.status("POST /api/diff?key=team/red/a&old=now", b"draft").await, 403);
         let session = ci.get("session").await;

@@ -87,6 +87,14 @@ impl Browser {
         self.command("/url", json!({ "url": url })).await.unwrap();
     }
 
+    /// Sets the width of the screen in pixels. Zero restores it.
+    pub(crate) async fn set_width(&self, width: u32) {
+        let params =
+            json!({ "width": width, "height": 0, "deviceScaleFactor": 0, "mobile": false });
+        let command = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": params });
+        self.command("/goog/cdp/execute", command).await.unwrap();
+    }
+
     /// Runs the body of a function in the page, and waits for its result.
     pub(crate) async fn run(&self, script: &str) -> Value {
         self.command("/execute/sync", json!({ "script": script, "args": [] })).await.unwrap()

@@ -45,6 +45,8 @@ async fn browse_edit_and_revert() {
     edits_without_changing_other_bytes(&browser, &kv, &url).await;
     resolves_a_conflict_and_reverts(&browser, &kv, &url).await;
     lists_leases_and_locks(&browser, &kv).await;
+    lists_fit_a_phone(&browser).await;
+    warns_of_broken_yaml(&browser, &kv, &url).await;
     masks_a_kubernetes_secret(&browser, &kv, &url).await;
     shows_fields_and_spaces(&browser, &kv, &url).await;
     deletes_a_folder_and_undoes_changes(&browser, &kv, &url).await;
@@ -252,6 +254,44 @@ async fn shows_fields_and_spaces(browser: &Browser, kv: &Client, url: &str) {
     browser.sees(".code", r#""managedFields": [ … (3 lines)"#).await;
     browser.click(".value button", "Show managedFields").await;
     browser.sees(".code", "helm").await;
+}
+
+async fn warns_of_broken_yaml(browser: &Browser, kv: &Client, url: &str) {
+    let cases = [
+        ("routes", "a: 1\nb: 2", "\n  c: 3", true),
+        ("short.yml", "a: 1", "\n\n  c: 3", true),
+        ("intact", "a: 1\nb: 2", "\nc: 3", false),
+        ("prose", "note: this", ": that", false),
+        ("template", "a: 1\nb: @b@", "\n  c: 3", false),
+    ];
+    for (key, value, typed, warns) in cases {
+        kv.put(key, value).await.unwrap();
+        browser.open(&format!("{url}#/key/{key}")).await;
+        browser.sees("h1", key).await;
+        browser.click(".heading button", "Edit").await;
+        browser.type_in("textarea", &[CONTROL, END]).await;
+        browser.type_in("textarea", &[typed, CONTROL, ENTER]).await;
+        if warns {
+            browser.sees("dialog", "Line 3").await;
+            assert_eq!(stored(kv, key).await.unwrap(), value.as_bytes());
+            browser.click("dialog button", "Save anyway").await;
+        }
+        browser.sees_no("dialog").await;
+        assert_eq!(stored(kv, key).await.unwrap(), [value, typed].concat().as_bytes());
+    }
+}
+
+async fn lists_fit_a_phone(browser: &Browser) {
+    let unreadable = "return [...document.querySelectorAll('td:not(:empty)')]
+        .filter((cell) => !cell.offsetWidth || cell.getBoundingClientRect().right > 375).map((cell) => cell.textContent)";
+    browser.set_width(375).await;
+    for (page, text) in [("Clients", "127."), ("Events", "leader"), ("Users", "root")] {
+        browser.click("#sections a", page).await;
+        browser.sees("h1", page).await;
+        browser.sees("td", text).await;
+        assert_eq!(browser.run(unreadable).await, serde_json::json!([]), "{page}");
+    }
+    browser.set_width(0).await;
 }
 
 async fn lists_leases_and_locks(browser: &Browser, kv: &Client) {

@@ -3,8 +3,6 @@
 use bytes::Bytes;
 use kv_kubernetes::Secrets;
 use kv_net::{IncomingBody, Reservation};
-use kv_service::Operation;
-use kv_state::access::{Keys, Need};
 use kv_types::Fault;
 use serde_json::{Value, json};
 
@@ -21,14 +19,10 @@ pub(super) async fn of_key(
     query: Query<'_>,
     draft: Option<IncomingBody>,
 ) -> Result<Value, Fault> {
-    let Store { service, ctx, .. } = *store;
+    let service = store.service;
     let (key, mut memory) = (query.bytes("key")?, Reservation::default());
     let new = match draft {
-        Some(body) => {
-            // Only those who may write get to upload a value.
-            service.authorize(ctx, Operation::Put, "put", Need::Write(Keys::One(&key)))?;
-            Some(upload::read(service, body, &mut memory).await?)
-        }
+        Some(body) => Some(upload::draft(store, &key, body, &mut memory).await?),
         None => version(store, &key, query, "new").await?,
     };
     let size = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);

@@ -16,6 +16,7 @@ mod operations;
 mod store;
 mod undo;
 mod upload;
+mod yaml;
 
 use std::sync::Arc;
 
@@ -45,7 +46,9 @@ const STALE_ROUTES: [&str; 10] =
 
 /// Returns whether a request is for one of the routes that take another method than `GET`.
 pub fn allows_method<B>(request: &Request<B>) -> bool {
-    is_edit(request) || (request.method() == Method::POST && request.uri().path() == "/api/diff")
+    is_edit(request)
+        || (request.method() == Method::POST
+            && matches!(request.uri().path(), "/api/diff" | "/api/yaml"))
 }
 
 /// Returns whether a request changes keys, or closes a connection.
@@ -99,6 +102,7 @@ async fn read(mut store: Store<'_>, request: Request<IncomingBody>) -> Result<Ht
         "diff" => {
             diff::of_key(store, query, (head.method == Method::POST).then_some(upload)).await?
         }
+        "yaml" => yaml::check(store, query, upload).await?,
         "history" => history::of_key(store, query).await?,
         "changes" => history::of_prefix(store, query).await?,
         "undo" => undo::preview(store, query).await?,

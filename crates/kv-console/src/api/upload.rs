@@ -6,10 +6,13 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
 use kv_net::{IncomingBody, Reservation};
-use kv_service::{MemoryBudget, MemoryUse, Service};
+use kv_service::{MemoryBudget, MemoryUse, Operation, Service};
+use kv_state::access::{Keys, Need};
 use kv_state::limits::VALUE_BYTES_MAX;
 use kv_types::Fault;
 use tokio::time::timeout;
+
+use super::store::Store;
 
 /// A stalled upload must not hold its memory forever.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -22,6 +25,17 @@ pub(super) async fn read(
 ) -> Result<Bytes, Fault> {
     let value = timeout(TIMEOUT, collect(service, body, memory)).await;
     value.unwrap_or(Err(Fault::Timeout { node: service.view().id().get() }))
+}
+
+/// Reads a value that has not been saved. Only those who may write the key get to upload one.
+pub(super) async fn draft(
+    store: &Store<'_>,
+    key: &Bytes,
+    body: IncomingBody,
+    memory: &mut Reservation,
+) -> Result<Bytes, Fault> {
+    store.service.authorize(store.ctx, Operation::Put, "put", Need::Write(Keys::One(key)))?;
+    read(store.service, body, memory).await
 }
 
 async fn collect(

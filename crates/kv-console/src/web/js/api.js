@@ -98,6 +98,9 @@ export function getDiff(key, { draft, ...revisions }, showsSecrets) {
   return request("api/diff", { key, ...revisions, secrets: showsSecrets ? "shown" : null }, options);
 }
 
+/** @type {(key: Bytes, draft: Bytes) => Promise<{ line: number, reason: string } | null>} */
+export const findYamlError = async (key, draft) => (await request("api/yaml", { key }, { method: "POST", body: toArray(draft) })).error;
+
 /**
  * Replaces the item `seen` (null: a missing key) with `value` (null: a deletion). Resolves to `{ isDone: true }`, or to
  * the `current` item if the key has changed.

@@ -1,6 +1,6 @@
 // The dialog that creates and edits a key.
 
-import { compareAndSwap } from "./api.js";
+import { compareAndSwap, findYamlError } from "./api.js";
 import { displayParts, fromArray, fromText, toReadable, toText } from "./bytes.js";
 import { ask, openDialog, submitButton, toast } from "./dialog.js";
 import { diffView } from "./diff_view.js";
@@ -55,8 +55,7 @@ async function edit(title, keyField, item) {
   async function submit() {
     const [key, value] = [keyField.read(), field.read()];
     if (key !== base.key) base = { key, item: null };
-    const breaksJson = isJson(toReadable(original)) && !isJson(toReadable(value));
-    if (breaksJson && !(await ask("Save invalid JSON?", "The value was valid JSON, and no longer is.", "Save anyway"))) return false;
+    if (!(await confirmSyntax(key, original, value))) return false;
     const { isDone, current } = await compareAndSwap(key, base.item, value);
     if (isDone) return true;
     const what = !current ? "has been deleted" : base.item ? "has changed" : "already exists";
@@ -86,6 +85,23 @@ async function edit(title, keyField, item) {
   announce([{ key: base.key, kind: base.item ? "updated" : "created" }]);
   navigate("key", base.key);
   toast("Saved ", h("span.mono", bytesText(base.key)));
+}
+
+/**
+ * Resolves to whether `value` may be saved, and asks if it is broken JSON or YAML.
+ * @type {(key: Bytes, original: Bytes, value: Bytes) => Promise<boolean>}
+ */
+async function confirmSyntax(key, original, value) {
+  if (isJson(toReadable(value))) return true;
+  if (isJson(toReadable(original))) return ask("Save invalid JSON?", "The value was valid JSON, and no longer is.", "Save anyway");
+  const isNamedYaml = /\.ya?ml$/i.test(key);
+  // Almost any text is valid YAML, so only several lines with fields or items count.
+  const resemblesYaml = (original || value).match(/^[ \t]*([\w./-]+:|-)(?=\s|$)/gm)?.length > 1;
+  // A check that fails must not prevent the save.
+  const check = (text) => findYamlError(key, text).catch(() => null);
+  const error = (isNamedYaml || resemblesYaml) && (await check(value));
+  if (!error || (!isNamedYaml && (await check(original)))) return true;
+  return ask("Save invalid YAML?", `Line ${error.line}: ${error.reason}.`, "Save anyway");
 }
 
 /** Returns the `element` that edits a value in a choice of notations, and functions to `read` it and to tell if it `isModified`. */

@@ -124,7 +124,7 @@ export function pathHeading(path) {
  */
 export function table(columns, rows) {
   const parts = columns.map((column) => column.split("."));
-  const cell = (tag, index, content) => h([tag, ...parts[index].slice(1)].join("."), content);
+  const cell = (tag, index, content) => h([tag, ...parts[index].slice(1)].join("."), { "data-title": parts[index][0] }, content);
   const head = h("tr", parts.map(([title], index) => cell("th", index, title)));
   const body = rows.map((row) => h("tr", row.map((content, index) => cell("td", index, [content]))));
   return h("div.table", h("table", h("thead", head), h("tbody", body)));
