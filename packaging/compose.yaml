@@ -1,4 +1,4 @@
-# Three nodes with the same command line. See docs/containers.md.
+# Three nodes with the same command line. See docs/operate/containers.md.
 name: kv
 
 x-node: &node

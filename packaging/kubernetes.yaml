@@ -1,4 +1,4 @@
-# Three or more nodes with mutual TLS and a backup, in any namespace. It needs the Secrets kv-tls and kv-backup; see docs/helm.md.
+# Three or more nodes with mutual TLS and a backup, in any namespace. It needs the Secrets kv-tls and kv-backup; see docs/operate/helm.md.
 # tests/chart checks it against the Helm chart.
 
 # Gives each pod a stable DNS name, which must resolve before the pod is ready: readiness needs a quorum.

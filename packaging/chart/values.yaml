@@ -1,8 +1,8 @@
-# See docs/helm.md in the source distribution.
+# See docs/operate/helm.md in the source distribution.
 
 # The number of nodes: 1, or 3 to 9. An odd number makes the best use of them.
 replicaCount: 3
-# The pods among them that join without a vote, such as [kv-3, kv-4, kv-5]. See docs/sites.md.
+# The pods among them that join without a vote, such as [kv-3, kv-4, kv-5]. See docs/operate/sites.md.
 standbys: []
 
 image:
@@ -135,7 +135,7 @@ jobAnnotations: {}
 # Replaces the default user and group, 65532, or 1001 with bitnami.enabled. runAsNonRoot and seccompProfile stay, unless you set them.
 podSecurityContext: {}
 
-# See docs/bitnami.md.
+# See docs/etcd/bitnami.md.
 bitnami:
   # Run as etcd, with the names, ports and volumes of Bitnami's chart.
   enabled: false

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Simulates the machines of docs/production.md, inside the namespaces of the tests `guides::*`.
+# Simulates the machines of docs/start/production.md, inside the namespaces of the tests `guides::*`.
 #
 # The nodes, the backup, the bucket and Prometheus are real. A machine is an address on the loopback interface, with its own
 # /etc and /var/lib. The functions below stand in for ssh, apt and systemd, and all users are one. tests/machines runs the

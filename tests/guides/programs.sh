@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Runs the programs of docs/developers.md in all three languages at once, and causes the failures that the guide covers.
+# Runs the programs of docs/use/applications.md in all three languages at once, and causes the failures that the guide covers.
 # The test `guides::developers` starts this in its namespaces, after the guide's own commands have set up a cluster.
 #
 # usage: programs.sh SCENARIO PYTHON_DIRECTORY GO_PROGRAM RUST_PROGRAM
@@ -27,7 +27,7 @@ admin() { kvctl --user admin --password-file admin.key "$@" > /dev/null; }
 # launch LANGUAGE NAME TASK ARGUMENT: runs the command that the language's page gives for a task, with another argument.
 launch() {
     local command
-    read -ra command < <(sed -En "s/^\\$ (.* $3(\.py)?) .*/\1/p" "$docs/developers-$1.md")
+    read -ra command < <(sed -En "s/^\\$ (.* $3(\.py)?) .*/\1/p" "$docs/examples/$1/README.md")
     "${command[@]}" "$4" >> "$1-$2.out" 2>> "$1-$2.err" &
     pids[$1-$2]=$!
 }
@@ -97,7 +97,7 @@ check_pages() {
         sed -E "$general" "$language"-*.out > printed
         while read -r line; do
             grep -qxF "$line" printed || fail "$language has not printed: $line"
-        done < <(awk '/^```/ { inside = /console/; next } inside && !/^\$/' "$docs/developers-$language.md" | sed -E "$general")
+        done < <(awk '/^```/ { inside = /console/; next } inside && !/^\$/' "$docs/examples/$language/README.md" | sed -E "$general")
     done
 }
 

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Follows docs/bitnami.md there and back. A chart with the names, labels and volumes of Bitnami's stands in for it, and runs Debian's etcd.
+# Follows docs/etcd/bitnami.md there and back. A chart with the names, labels and volumes of Bitnami's stands in for it, and runs Debian's etcd.
 # shellcheck source=lib/chart.sh
 . "$REPOSITORY/tests/machines/lib/chart.sh"
 

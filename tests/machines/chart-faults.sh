@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Changes a release of the Helm chart while it is broken, and runs the procedures of docs/helm.md for passwords, CAs and volumes.
+# Changes a release of the Helm chart while it is broken, and runs the procedures of docs/operate/helm.md for passwords, CAs and volumes.
 # shellcheck source=lib/chart.sh
 . "$REPOSITORY/tests/machines/lib/chart.sh"
 

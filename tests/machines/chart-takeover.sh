@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Runs the chart's procedures of docs/sites.md: a standby, a takeover from one volume, and the return of another.
+# Runs the chart's procedures of docs/operate/sites.md: a standby, a takeover from one volume, and the return of another.
 # shellcheck source=lib/chart.sh
 . "$REPOSITORY/tests/machines/lib/chart.sh"
 

@@ -111,14 +111,14 @@ etcd_compose_file() {
 }
 
 manual_example() {
-    code_block containers.md "In place of etcd's image" 1 > share/compose.yaml
+    code_block operate/containers.md "In place of etcd's image" 1 > share/compose.yaml
     up
     equal OK "$(compose exec -T etcd etcdctl put greeting hello)"
     compose down
     up
     equal hello "$(compose exec -T etcd etcdctl get --print-value-only greeting)"
     compose down --volumes
-    ok "the example of docs/containers.md keeps its data"
+    ok "the example of docs/operate/containers.md keeps its data"
 }
 
 # serves CONTAINER: through its published port, and to the etcdctl inside it.

@@ -49,10 +49,10 @@ within_a_minute() {
     ok "installing $2 and the README's tour take $((SECONDS - started)) s"
 }
 
-# follow NUMBER DIRECTORY HEADING: runs a section of docs/install.md.
+# follow NUMBER DIRECTORY HEADING: runs a section of docs/start/install.md.
 follow() {
     local script
-    script=$(code_block install.md "$3" 1)
+    script=$(code_block start/install.md "$3" 1)
     script=${script//amd64/$architecture}
     on "$1" "cd $2; ${script//sudo /}" >> "install-$1.log" 2>&1 < <(yes)
 }
@@ -65,7 +65,7 @@ boot 1 2 3
 within_a_minute 1 "kv-server-$VERSION-linux-$architecture.tar.gz" "The archive"
 within_a_minute 2 "kv-server_${VERSION}_$architecture.deb" "The Debian package"
 
-# The steps of docs/operating.md. Host names show that the static programs resolve them.
+# The steps of docs/operate/nodes.md. Host names show that the static programs resolve them.
 follow 1 "/root/kv-server-$VERSION-linux-$architecture" "As a service"
 follow 3 /release "The Debian package"
 for n in 1 2 3; do

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Follows docs/kubeadm.md on three control plane nodes, there and back, while a client creates objects.
+# Follows docs/etcd/kubeadm.md on three control plane nodes, there and back, while a client creates objects.
 
 image=kv-server-etcd:$VERSION
 patches='patches: {directory: /etc/kubernetes/patches}'
@@ -8,7 +8,7 @@ patches='patches: {directory: /etc/kubernetes/patches}'
 follow() {
     local step script n jobs
     for step in "${@:2}"; do
-        script=$(code_block kubeadm.md "$1" "$step")
+        script=$(code_block etcd/kubeadm.md "$1" "$step")
         for n in 1 2 3; do
             on $n timeout 600 bash -ec "$script" >> "steps-$n.log" 2>&1 &
             jobs[n]=$!

@@ -15,7 +15,7 @@ Usage: kv-server etcd [FLAGS]
 
 Each flag can also be an environment variable: --data-dir is ETCD_DATA_DIR. --config-file replaces both.
 Settings that etcd does not have can be given as KV_* variables: see `kv-server run --help`.
-docs/etcd.md lists the differences from etcd.
+docs/etcd/compatibility.md lists the differences from etcd.
 ";
 
 /// Returns the version. Scripts parse its first line.

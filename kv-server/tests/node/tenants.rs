@@ -26,7 +26,7 @@ use crate::secured::Secured;
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// The defaults for every user in `docs/shared-cluster.md`.
+/// The defaults for every user in `docs/operate/shared-cluster.md`.
 const MANUAL: [(Resource, u64); 6] = [
     (Resource::Writes, 500),
     (Resource::WriteBytes, 1 << 20),

@@ -1,4 +1,4 @@
-# Prometheus alerting rules. `job` is the scrape job of the nodes. See docs/monitoring.md.
+# Prometheus alerting rules. `job` is the scrape job of the nodes. See docs/operate/monitoring.md.
 groups:
   - name: kv-server
     rules:

@@ -108,7 +108,7 @@
 {{- include "kv.checkRecord" (list . (fromJson $record) (include "kv.record" . | fromJson)) }}
 {{- include "kv.checkRollout" (list . $set) }}
 {{- else if $set }}
-{{- fail (printf "the StatefulSet %s is not from this chart, and its pods cannot be replaced one at a time: scale it to 0 and delete it first. For Bitnami's, follow docs/bitnami.md, or its pods may remove their members" $kv.name) }}
+{{- fail (printf "the StatefulSet %s is not from this chart, and its pods cannot be replaced one at a time: scale it to 0 and delete it first. For Bitnami's, follow docs/etcd/bitnami.md, or its pods may remove their members" $kv.name) }}
 {{- else if $hasData }}
 {{- if $kv.restore }}
 {{- fail (printf "the claim %s exists, but a backup is restored only into a new cluster: delete the old claims, or remove restore.from if their data is complete" $claim) }}
@@ -165,7 +165,7 @@ ignores unready ones further down, and a disruption budget does not apply.
 {{- $spare := div (sub $count 1) 2 }}
 {{- /* With more, the quorum is lost already, and the change may be the remedy. */}}
 {{- if and (eq (len $ignored) $spare) (eq (len $unready) $spare) }}
-{{- fail (printf "this change restarts the pods, which would stop all writes while %s %s not ready: repair that first, or see \"Upgrade while a pod is down\" in docs/helm.md. To accept the outage, add --set forceRollout=%d" (join " and " $ignored) (ternary "is" "are" (eq (len $ignored) 1)) (int $root.Release.Revision)) }}
+{{- fail (printf "this change restarts the pods, which would stop all writes while %s %s not ready: repair that first, or see \"Upgrade while a pod is down\" in docs/operate/helm.md. To accept the outage, add --set forceRollout=%d" (join " and " $ignored) (ternary "is" "are" (eq (len $ignored) 1)) (int $root.Release.Revision)) }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -182,7 +182,7 @@ ignores unready ones further down, and a disruption budget does not apply.
 {{- else if and $old.auth (not $new.auth) }}
 {{- fail "auth.enabled cannot be turned off, because that would open the store to everyone: grant a role to the user anonymous in auth.users instead" }}
 {{- else if not (deepEqual $old.persistence $new.persistence) }}
-{{- fail (printf "Kubernetes cannot change the volumes of a StatefulSet, which has %s: see \"Enlarge the volumes\" in docs/helm.md" (toJson $old.persistence)) }}
+{{- fail (printf "Kubernetes cannot change the volumes of a StatefulSet, which has %s: see \"Enlarge the volumes\" in docs/operate/helm.md" (toJson $old.persistence)) }}
 {{- else if and $new.restore (not (deepEqual $old.restore $new.restore)) }}
 {{- fail "a backup is restored only into a new cluster: uninstall the release and delete its claims first, or install another release" }}
 {{- else if ne $old.tlsSecret $new.tlsSecret }}
@@ -193,7 +193,7 @@ ignores unready ones further down, and a disruption budget does not apply.
 {{- end }}
 {{- $both := concat (first $cas) (last $cas) }}
 {{- if and (first $cas) (eq (len $both) (len (uniq $both))) }}
-{{- fail (printf "the Secret %s has no CA in common with %s, so restarted nodes would lose their peers: see \"Change the CA\" in docs/helm.md" $new.tlsSecret $old.tlsSecret) }}
+{{- fail (printf "the Secret %s has no CA in common with %s, so restarted nodes would lose their peers: see \"Change the CA\" in docs/operate/helm.md" $new.tlsSecret $old.tlsSecret) }}
 {{- end }}
 {{- end }}
 {{- end }}

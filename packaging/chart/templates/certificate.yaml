@@ -5,7 +5,7 @@
 {{- $signed := dig "metadata" "annotations" "kv-server/hosts" $hosts $old }}
 {{- range concat $kv.hosts $kv.ips }}
 {{- if not (has . (splitList "," $signed)) }}
-{{- fail (printf "the generated certificate is not valid for %s, and its CA's key was not kept: see \"Change the CA\" in docs/helm.md" .) }}
+{{- fail (printf "the generated certificate is not valid for %s, and its CA's key was not kept: see \"Change the CA\" in docs/operate/helm.md" .) }}
 {{- end }}
 {{- end -}}
 # Immutable, so that a rendering without a cluster, which generates another CA, cannot replace it.

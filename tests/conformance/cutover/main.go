@@ -95,7 +95,7 @@ func endpoints(c *cluster.Cluster) string {
 	return strings.Join(all, ",")
 }
 
-// startProxy runs HAProxy with the settings of docs/etcd-live-migration.md.
+// startProxy runs HAProxy with the settings of docs/etcd/live-migration.md.
 func startProxy(dir string, etcd, store *cluster.Cluster) {
 	config := `global
   maxconn 200

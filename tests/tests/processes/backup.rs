@@ -254,7 +254,7 @@ async fn snapshots_pass_through_pipes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn documented_rollback_cannot_empty_a_key() {
-    let manual = include_str!("../../../docs/history.md");
+    let manual = include_str!("../../../docs/use/history.md");
     let recipe = manual.lines().find(|line| line.ends_with("# as it was at revision 812")).unwrap();
     let cluster = Cluster::started(programs!(), 1).await;
     let roll_back = |revision, code| {

@@ -358,7 +358,7 @@ impl Report {
                 print(
                     "differs",
                     "clients",
-                    "etcd's /metrics cannot be read, so compare its clients with the limits in docs/sizing.md",
+                    "etcd's /metrics cannot be read, so compare its clients with the limits in docs/operate/sizing.md",
                 );
             }
         }

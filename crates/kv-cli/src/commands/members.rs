@@ -112,7 +112,7 @@ async fn confirm_voters(
     if new.is_empty() {
         return Err(Failure::refused(
             "the cluster has no standby",
-            "add some, as in docs/sites.md, or name the new voters",
+            "add some, as in docs/operate/sites.md, or name the new voters",
         ));
     }
     if needs_confirmation {

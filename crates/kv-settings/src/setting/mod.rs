@@ -274,7 +274,7 @@ mod tests {
     #[test]
     fn reference_matches_the_table() {
         const RULE: &str = "|---|---|---|---|\n";
-        let path = page("settings-reference.md");
+        let path = page("reference/settings.md");
         let text = std::fs::read_to_string(&path).unwrap();
         let (head, listed) = text.split_once(RULE).unwrap();
         let rows: String = SETTINGS.iter().map(row).collect();
@@ -287,7 +287,7 @@ mod tests {
 
     #[test]
     fn documented_example_is_valid() {
-        let path = page("settings.md");
+        let path = page("operate/settings.md");
         let manual = std::fs::read_to_string(&path).unwrap();
         let (_, after) = manual.split_once("```toml\n").unwrap();
         let (text, _) = after.split_once("```").unwrap();

@@ -18,7 +18,7 @@ fn sources(language: &str, extension: &str) -> Vec<String> {
 #[test]
 fn pages_list_the_programs_in_full() {
     for (language, extension) in [("python", ".py"), ("go", ".go"), ("rust", ".rs")] {
-        let text = read(&format!("docs/developers-{language}.md"));
+        let text = read(&format!("docs/examples/{language}/README.md"));
         let names = sources(language, extension);
         assert_eq!(text.matches(&format!("```{language}")).count(), names.len(), "{language}");
         for name in names {
@@ -32,10 +32,10 @@ fn pages_list_the_programs_in_full() {
 #[test]
 fn pages_install_the_tested_clients() {
     let requirement = read("docs/examples/python/requirements.txt");
-    assert!(read("docs/developers-python.md").contains(&format!("pip install {requirement}")));
+    assert!(read("docs/examples/python/README.md").contains(&format!("pip install {requirement}")));
     let modules = read("tests/conformance/go.mod");
     let client = modules.lines().find(|line| line.contains("etcd/client/v3 ")).unwrap();
-    assert!(read("docs/developers-go.md").contains(&client.trim().replace(' ', "@")));
+    assert!(read("docs/examples/go/README.md").contains(&client.trim().replace(' ', "@")));
 }
 
 #[test]
@@ -43,8 +43,8 @@ fn pages_install_the_tested_clients() {
 fn shell() {
     require::program("curl", "curl");
     require::program("jq", "jq");
-    let mut all = section("docs/developers.md", "Get a cluster and a user");
-    all.extend(page("docs/developers-shell.md"));
+    let mut all = section("docs/use/applications.md", "Get a cluster and a user");
+    all.extend(page("docs/use/shell.md"));
     follow(&all);
 }
 
@@ -66,7 +66,7 @@ fn run_programs(scenario: &str) {
     assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
 
     let (python, go, rust) = (python.display(), go.display(), env!("CARGO_BIN_EXE_example-shop"));
-    let mut all = section("docs/developers.md", "Get a cluster and a user");
+    let mut all = section("docs/use/applications.md", "Get a cluster and a user");
     all.extend(console(&format!(
         "$ bash '{REPOSITORY}/tests/guides/programs.sh' {scenario} '{python}' '{go}' '{rust}'"
     )));

@@ -1,4 +1,4 @@
-//! Follows `docs/production.md`, and the manual's procedures on the cluster that it builds, on simulated machines.
+//! Follows `docs/start/production.md`, and the manual's procedures on the cluster that it builds, on simulated machines.
 
 use kv_server::require;
 
@@ -41,7 +41,7 @@ fn run(sections: &[&str]) {
 fn from_empty_machines_to_production() {
     require::program("prometheus", "prometheus");
     let mut all = machines();
-    all.extend(page("docs/production.md"));
+    all.extend(page("docs/start/production.md"));
     follow(&all);
 }
 

@@ -240,7 +240,7 @@ fn examine_data(status: &ClusterStatus) -> Option<Finding> {
             format!("there are two clusters: node {id} has missed a takeover, and still leads");
         return Some(Finding::problem(
             what,
-            "stop it and its followers, keep their data, and see docs/sites.md",
+            "stop it and its followers, keep their data, and see docs/operate/sites.md",
         ));
     }
     let what = match overview::differing(status) {
@@ -329,7 +329,7 @@ fn examine_node(status: &ClusterStatus, report: &NodeReport) -> Vec<Finding> {
             format!("start it, or replace it: kvctl members add, kvctl members replace {id} NEW")
         };
         let caveat = if report.voter == Some(false) {
-            "; but if it is superseded, keep its data, and see docs/sites.md"
+            "; but if it is superseded, keep its data, and see docs/operate/sites.md"
         } else {
             ""
         };
