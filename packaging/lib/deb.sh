@@ -27,11 +27,10 @@ make_deb() (
     install -D -m 644 -t "$root/lib/systemd/system" packaging/deb/*.service packaging/deb/*.timer
     install -D -m 644 -t "$root/etc/kv-server" packaging/deb/kv.toml
     doc=$root/usr/share/doc/kv-server
-    install -D -m 644 -t "$doc" docs/*.{md,png,svg} README.md CHANGELOG.md SECURITY.md
-    # Here, the manual is beside these three rather than below them.
-    sed -i -E 's,\]\(docs/,](,g; s,\]\(\.\./(README|CHANGELOG|SECURITY),](\1,g' "$doc"/*.md
-    install -D -m 644 -t "$doc/internals" docs/internals/*.md
-    cp -R --no-preserve=mode docs/examples "$doc"
+    install -D -m 644 -t "$doc" README.md CHANGELOG.md SECURITY.md
+    cp -R --no-preserve=mode docs "$doc"
+    # An upgrade keeps kv.toml, which may name this path.
+    echo 'This page is now [Settings reference](docs/reference/settings.md).' > "$doc/settings-reference.md"
     install -D -m 644 -t "$doc/monitoring" packaging/monitoring/*
     install -D -m 644 -t "$doc/third-party" "$licences"/*
     {

@@ -1,4 +1,4 @@
-//! Runs the programs of the developers' guide against a cluster with TLS and users, and compares them with their listings.
+//! Runs the programs of the developers' guide against a cluster with TLS and users.
 
 use std::{fs, path::Path, process::Command};
 
@@ -16,15 +16,11 @@ fn sources(language: &str, extension: &str) -> Vec<String> {
 }
 
 #[test]
-fn pages_list_the_programs_in_full() {
+fn pages_link_to_every_program() {
     for (language, extension) in [("python", ".py"), ("go", ".go"), ("rust", ".rs")] {
         let text = read(&format!("docs/examples/{language}/README.md"));
-        let names = sources(language, extension);
-        assert_eq!(text.matches(&format!("```{language}")).count(), names.len(), "{language}");
-        for name in names {
-            let source = read(&format!("docs/examples/{language}/{name}"));
-            let listing = format!("```{language} file={name}\n{source}```\n");
-            assert!(text.contains(&listing), "{name} differs from its listing");
+        for name in sources(language, extension) {
+            assert!(text.contains(&format!("]({name})")), "{name} has no link");
         }
     }
 }

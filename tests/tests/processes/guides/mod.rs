@@ -75,43 +75,9 @@ fn tour() {
 
 #[test]
 #[ignore = "needs namespaces"]
-fn apply() {
-    follow(&page("docs/use/configuration.md"));
-}
-
-#[test]
-#[ignore = "needs namespaces"]
 fn import() {
     let mut all = console("$ kv-server dev");
     all.extend(page("docs/use/import.md"));
-    follow(&all);
-}
-
-#[test]
-#[ignore = "needs namespaces"]
-fn users() {
-    follow(&page("docs/operate/users.md"));
-}
-
-#[test]
-#[ignore = "needs namespaces"]
-fn history() {
-    let mut all = steps("```sh\nkv-server dev\n```");
-    all.extend(page("docs/use/history.md"));
-    follow(&all);
-}
-
-#[test]
-#[ignore = "needs age and namespaces"]
-fn backup() {
-    require::program("age-keygen", "age");
-    let mut all = page("docs/operate/backup.md");
-    all.extend(page("docs/operate/restore.md"));
-    all.extend(console(
-        "$ kvctl del config/limit; kvctl snapshot restore latest.zst --key config/limit
-$ kvctl get config/limit
-200",
-    ));
     follow(&all);
 }
 

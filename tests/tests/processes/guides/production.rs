@@ -10,6 +10,7 @@ fn machines() -> Vec<Step> {
     require::program("age-keygen", "age");
     require::program("etcdctl", "etcd-client");
     require::program("jq", "jq");
+    require::program("zstd", "zstd");
     require::program("minio", "none; .ci/install takes it from conda-forge");
     console(concat!("$ source '", env!("CARGO_MANIFEST_DIR"), "/guides/machines.sh'"))
 }
@@ -45,10 +46,17 @@ fn from_empty_machines_to_production() {
     follow(&all);
 }
 
+#[test]
+#[ignore = "needs age, curl, MinIO, Python, Traefik and namespaces"]
+fn traefik_serves_an_applied_route_only_over_tls() {
+    require::program("traefik", "none; .ci/install takes it from conda-forge");
+    run(&["Set up", "traefik"]);
+}
+
 macro_rules! scenarios {
     ($($name:ident $(after $before:literal)?,)*) => {$(
         #[test]
-        #[ignore = "needs age, etcdctl, faketime, jq, MinIO and namespaces"]
+        #[ignore = "needs age, etcdctl, faketime, jq, MinIO, zstd and namespaces"]
         fn $name() {
             run(&[$($before,)? stringify!($name), "Check"]);
         }
@@ -72,6 +80,8 @@ scenarios! {
     two_sites after "Set up",
     lost_site after "Set up",
     erasure after "Set up",
+    backups after "Set up",
+    everyday_tasks after "Set up",
     upgrade,
     enabling_tls,
 }
