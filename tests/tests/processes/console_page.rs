@@ -285,7 +285,7 @@ async fn lists_fit_a_phone(browser: &Browser) {
     let unreadable = "return [...document.querySelectorAll('td:not(:empty)')]
         .filter((cell) => !cell.offsetWidth || cell.getBoundingClientRect().right > 375).map((cell) => cell.textContent)";
     browser.set_width(375).await;
-    for (page, text) in [("Clients", "127."), ("Events", "leader"), ("Users", "root")] {
+    for (page, text) in [("Clients", "127."), ("Events", "election"), ("Users", "root")] {
         browser.click("#sections a", page).await;
         browser.sees("h1", page).await;
         browser.sees("td", text).await;
