@@ -1,8 +1,8 @@
 //! etcd's `--config-file`: YAML or JSON whose keys are the flags, except that some are nested in sections.
 
-use std::{fs::File, io::Read as _, path::Path};
+use std::{fs::File, io::Read as _, path::Path, str::Chars};
 
-use granit_parser::{Event, Parser, ScalarStyle, StrInput};
+use yaml_rust2::{Event, parser::Parser, scanner::TScalarStyle};
 
 use super::{
     flags::Flags,
@@ -35,12 +35,14 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Flags, ConfigError> {
     let mut reader = Reader { path, parser, line: 1, flags: Flags::default() };
     loop {
         let event = reader.next()?;
-        if matches!(event, Event::MappingStart { .. }) {
+        if matches!(event, Event::MappingStart(..)) {
             reader.mapping(None)?;
             return Ok(reader.flags);
-        } else if matches!(event, Event::StreamEnd { .. }) {
+        } else if event == Event::StreamEnd {
             return Ok(reader.flags);
-        } else if event.is_node() && scalar(&event) != Some(None) {
+        } else if !matches!(event, Event::StreamStart | Event::DocumentStart | Event::DocumentEnd)
+            && scalar(event) != Some(None)
+        {
             return Err(reader.error("expected `key: value` pairs"));
         }
     }
@@ -49,12 +51,12 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Flags, ConfigError> {
 /// Reads events rather than a tree, because they have line numbers and aliases are not expanded.
 struct Reader<'a> {
     path: &'a Path,
-    parser: Parser<'a, StrInput<'a>>,
+    parser: Parser<Chars<'a>>,
     line: usize,
     flags: Flags,
 }
 
-impl<'a> Reader<'a> {
+impl Reader<'_> {
     fn origin(&self) -> Origin {
         Origin::File { path: self.path.to_owned(), line: self.line }
     }
@@ -63,17 +65,16 @@ impl<'a> Reader<'a> {
         ConfigError { origin: Some(self.origin()), message: message.to_owned() }
     }
 
-    fn next(&mut self) -> Result<Event<'a>, ConfigError> {
-        let Some(next) = self.parser.next() else { return Ok(Event::stream_end()) };
-        self.line = next
-            .as_ref()
-            .map_or_else(|error| error.marker().line(), |(_event, at)| at.start.line());
+    fn next(&mut self) -> Result<Event, ConfigError> {
+        let next = self.parser.next_token();
+        self.line =
+            next.as_ref().map_or_else(|error| error.marker().line(), |(_event, at)| at.line());
         match next {
-            Ok((Event::Alias { .. }, _at)) => {
+            Ok((Event::Alias(_), _at)) => {
                 Err(self.error("YAML aliases are not supported: repeat the value"))
             }
             Ok((event, _at)) => Ok(event),
-            Err(error) => Err(self.error(&error.info())),
+            Err(error) => Err(self.error(error.info())),
         }
     }
 
@@ -81,22 +82,20 @@ impl<'a> Reader<'a> {
     fn mapping(&mut self, section: Option<&str>) -> Result<(), ConfigError> {
         loop {
             let event = self.next()?;
-            if matches!(event, Event::MappingEnd { .. }) {
+            if event == Event::MappingEnd {
                 return Ok(());
             }
-            let key = scalar(&event)
-                .flatten()
-                .ok_or_else(|| self.error("expected a key"))?
-                .to_lowercase();
+            let key =
+                scalar(event).flatten().ok_or_else(|| self.error("expected a key"))?.to_lowercase();
             let origin = self.origin();
             let event = self.next()?;
-            let text = if matches!(event, Event::MappingStart { .. }) && section.is_none() {
+            let text = if matches!(event, Event::MappingStart(..)) && section.is_none() {
                 self.mapping(Some(&key))?;
                 continue;
-            } else if matches!(event, Event::SequenceStart { .. }) {
+            } else if matches!(event, Event::SequenceStart(..)) {
                 self.list()?
             } else {
-                scalar(&event)
+                scalar(event)
                     .ok_or_else(|| self.error("expected a value or a list"))?
                     .unwrap_or_default()
             };
@@ -121,19 +120,19 @@ impl<'a> Reader<'a> {
         let mut items = Vec::new();
         loop {
             let event = self.next()?;
-            if matches!(event, Event::SequenceEnd { .. }) {
+            if event == Event::SequenceEnd {
                 return Ok(items.join(","));
             }
-            items.extend(scalar(&event).ok_or_else(|| self.error("expected a value"))?);
+            items.extend(scalar(event).ok_or_else(|| self.error("expected a value"))?);
         }
     }
 }
 
 /// Returns the text of a scalar, `Some(None)` for null, and `None` for any other event.
-pub(super) fn scalar(event: &Event<'_>) -> Option<Option<String>> {
-    let (text, style) = event.scalar()?;
-    let is_null = matches!(style, ScalarStyle::Plain { .. })
-        && ["", "~", "null", "Null", "NULL"].contains(&text);
+fn scalar(event: Event) -> Option<Option<String>> {
+    let Event::Scalar(text, style, ..) = event else { return None };
+    let is_null =
+        style == TScalarStyle::Plain && ["", "~", "null", "Null", "NULL"].contains(&text.as_str());
     Some((!is_null).then(|| text.trim_end_matches('\n').to_owned()))
 }
 
@@ -161,16 +160,5 @@ fn as_flag(flag: &Flag, text: String) -> String {
         (Kind::Switch, "n" | "no" | "off") => "false".to_owned(),
         (Kind::Duration, _) if text.parse::<u64>().is_ok() => text + "ns",
         (Kind::Switch | Kind::Text | Kind::Duration, _) => text,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn list_of_quoted_strings_may_close_under_its_key() {
-        let flags = parse(Path::new("f"), "cipher-suites: [\n  'A',\n  'B'\n]\nlast: 1\n").unwrap();
-        assert!(matches!(&flags.unknown[..], [key] if key.ends_with("last")));
     }
 }

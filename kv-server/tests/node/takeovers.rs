@@ -388,6 +388,33 @@ fn nodes_join_and_return_after_two_takeovers() {
     });
 }
 
+#[test]
+fn old_voter_is_reported_although_the_cluster_has_reused_its_id() {
+    run(async |cluster, _kv| {
+        let add = async |kv: &Client| {
+            kv.cluster()
+                .add_learner(peer_addr(7).to_string(), client_addr(7).to_string())
+                .await
+                .unwrap();
+            cluster.join(7).await;
+            cluster.supervise(eventually(async || kv.cluster().promote(7).await)).await;
+        };
+        kill(cluster, &SECOND);
+        add(&cluster.client_of(1)).await;
+        kill(cluster, &[1, 2, 3, 7]);
+        cluster.wipe(7);
+        restart(cluster, &SECOND).await;
+        let kv = take_over(cluster, 4, &[]).await;
+        add(&kv).await;
+        restart(cluster, &FIRST).await;
+        cluster.supervise(sleep(MINUTE)).await;
+        let listed = kv.superseded().await.unwrap();
+        let listed = Vec::from_iter(listed.iter().map(|it| (it.id, it.data.is_ok())));
+        assert_eq!(listed, [(1, true), (2, true), (3, true), (7, false)]);
+        cluster.client_of(7).put("key", "new").await.unwrap();
+    });
+}
+
 // etcd 20269: a member returns with an empty directory.
 #[test]
 fn wiped_voters_do_not_form_an_empty_cluster() {

@@ -106,3 +106,23 @@ async fn old_voter_is_superseded_by_a_listed_node_that_has_replaced_the_survivor
     cluster.start(N1);
     cluster.wait_for_log(N1, "superseded by a takeover");
 }
+
+#[tokio::test]
+async fn takeover_by_a_removed_node_does_not_stop_the_cluster() {
+    let mut cluster = named(2).await;
+    list_standby(&mut cluster, N2);
+    [N1, N2].into_iter().for_each(|id| cluster.start(id));
+    cluster.wait_for_success(N1, "put k v");
+    assert!(is_standby(&cluster, N2));
+    cluster.kill(N2);
+    cluster.wait_for_success(N1, "members remove 2 --yes");
+    cluster.kill(N1);
+    cluster.start(N2);
+    cluster.wait_for_success(N2, "members takeover 2 --yes");
+    cluster.start(N1);
+    cluster.wait_for_log(N2, "has missed a takeover");
+    // Had it called back, it would stop within a few round trips.
+    for _ in 0..20 {
+        cluster.wait_for_success(N1, "put k v");
+    }
+}

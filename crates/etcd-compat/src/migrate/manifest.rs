@@ -2,8 +2,7 @@
 
 use std::{ffi::OsString, path::Path, time::Duration};
 
-use granit_parser::{Event, Parser, StrInput};
-use serde_json::Value;
+use yaml_rust2::{Event, Yaml, YamlLoader, parser::Parser};
 
 use crate::file;
 
@@ -18,12 +17,12 @@ pub(super) struct Container {
     pub(super) lacks_user: bool,
 }
 
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], |it| it)
+fn items(list: &Yaml) -> &[Yaml] {
+    list.as_vec().map_or(&[], |it| it)
 }
 
-fn text(value: &Value) -> Option<String> {
-    value.as_str().map(str::to_owned)
+fn text(value: &Yaml) -> Option<String> {
+    value.as_str().map(str::to_owned).or_else(|| Some(value.as_i64()?.to_string()))
 }
 
 impl Container {
@@ -33,7 +32,7 @@ impl Container {
     }
 
     fn parse(yaml: &str) -> Result<Self, String> {
-        let documents = values(&mut Parser::new_from_str(yaml.trim_start_matches('\u{feff}')), 0)?;
+        let documents = load(yaml.trim_start_matches('\u{feff}'))?;
         let (pod, container, words) = documents
             .iter()
             .flat_map(|it| {
@@ -56,7 +55,7 @@ impl Container {
             let name = text(&variable["name"]).unwrap_or_default();
             match text(&variable["value"]) {
                 Some(value) => variables.push((name, expand(value, &variables)?)),
-                None if name.starts_with("ETCD_") && !variable["valueFrom"].is_null() => {
+                None if name.starts_with("ETCD_") && !variable["valueFrom"].is_badvalue() => {
                     return Err(unknown(&name));
                 }
                 None => {}
@@ -70,9 +69,7 @@ impl Container {
             None => OsString::from(host_path(pod, container, &word)),
         };
         let probe = &container["startupProbe"];
-        let number = |name: &str, default: u64| {
-            probe[name].as_str().and_then(|it| it.parse().ok()).unwrap_or(default)
-        };
+        let number = |name: &str, default| probe[name].as_i64().map_or(default, i64::unsigned_abs);
         let seconds = number("periodSeconds", 10).saturating_mul(number("failureThreshold", 3));
         let seconds = seconds.saturating_add(number("initialDelaySeconds", 0));
         Ok(Self {
@@ -83,37 +80,32 @@ impl Container {
                 .into_iter()
                 .map(|(name, value)| (name.into(), on_host(value)))
                 .collect(),
-            startup_limit: (!probe.is_null()).then(|| Duration::from_secs(seconds)),
+            startup_limit: (!probe.is_badvalue()).then(|| Duration::from_secs(seconds)),
             lacks_user: [pod, container]
                 .iter()
-                .all(|it| it["securityContext"]["runAsUser"].is_null()),
+                .all(|it| it["securityContext"]["runAsUser"].is_badvalue()),
         })
     }
 }
 
-/// Reads values up to the end of a list, a map or the file. Scalars stay text.
-///
-/// Aliases and deep nesting are refused, since they would let a small file exhaust the memory or the stack.
-fn values<'a>(parser: &mut Parser<'a, StrInput<'a>>, depth: usize) -> Result<Vec<Value>, String> {
-    const DEPTH_MAX: usize = 64;
-    let mut all = Vec::new();
-    while let Some((event, at)) = parser.next().transpose().map_err(|error| error.to_string())? {
-        if depth > DEPTH_MAX || event.is_alias() {
-            let line = at.start.line();
-            return Err(format!("line {line}: YAML aliases and deep nesting are not supported"));
-        } else if let Some(text) = file::scalar(&event) {
-            all.push(text.into());
-        } else if matches!(event, Event::SequenceStart { .. }) {
-            all.push(values(parser, depth + 1)?.into());
-        } else if matches!(event, Event::MappingStart { .. }) {
-            let mut parts = values(parser, depth + 1)?.into_iter();
-            let field = || Some((text(&parts.next()?).unwrap_or_default(), parts.next()?));
-            all.push(std::iter::from_fn(field).collect());
-        } else if matches!(event, Event::SequenceEnd { .. } | Event::MappingEnd { .. }) {
-            break;
+/// Builds the documents, unless aliases or nesting would let a small file exhaust the memory or the stack.
+fn load(yaml: &str) -> Result<Vec<Yaml>, String> {
+    const DEPTH_MAX: i32 = 64;
+    let (mut parser, mut depth) = (Parser::new_from_str(yaml), 0);
+    loop {
+        let (event, at) = parser.next_token().map_err(|error| error.to_string())?;
+        depth += i32::from(matches!(event, Event::MappingStart(..) | Event::SequenceStart(..)));
+        depth -= i32::from(matches!(event, Event::MappingEnd | Event::SequenceEnd));
+        if depth > DEPTH_MAX || matches!(event, Event::Alias(_)) {
+            return Err(format!(
+                "line {}: YAML aliases and deep nesting are not supported",
+                at.line()
+            ));
+        }
+        if event == Event::StreamEnd {
+            return YamlLoader::load_from_str(yaml).map_err(|error| error.to_string());
         }
     }
-    Ok(all)
 }
 
 fn unknown(name: &str) -> String {
@@ -139,7 +131,7 @@ fn expand(word: String, variables: &[(String, String)]) -> Result<String, String
 }
 
 /// Translates `value` if it is a path in a `hostPath` volume.
-fn host_path(pod: &Value, container: &Value, value: &str) -> String {
+fn host_path(pod: &Yaml, container: &Yaml, value: &str) -> String {
     let candidates = items(&container["volumeMounts"]).iter().filter_map(|mount| {
         let rest = Path::new(value).strip_prefix(mount["mountPath"].as_str()?).ok()?;
         let volume = items(&pod["volumes"]).iter().find(|it| it["name"] == mount["name"])?;

@@ -157,8 +157,10 @@ impl PeerPort {
             return Ok(Err(refusal.into()));
         }
         let admitted = self.admit_member(theirs).await?;
-        // A wiped node has forgotten the generation too, and must learn that it was wiped.
-        if is_query || matches!(admitted, Err(Refused { refusal: Refusal::Storage { .. }, .. })) {
+        // A wiped node has forgotten the generation too, and must learn that it was wiped. A later generation may have reused its id.
+        let is_wiped = theirs.generation <= self.local.hello.generation
+            && matches!(admitted, Err(Refused { refusal: Refusal::Storage { .. }, .. }));
+        if is_query || is_wiped {
             return Ok(admitted);
         }
         Ok(self.takeovers.check_generation(theirs).and(admitted))

@@ -1,7 +1,7 @@
 //! Learns of another generation from a refused handshake, and follows it or withdraws.
 //!
 //! A node with data believes only what it hears by dialling its members and `node.peers`, with the usual check of their certificates.
-//! A takeover on a copy of a data directory, as in a drill, therefore cannot stop the original cluster.
+//! A takeover by a removed node, or by a copy at another address, therefore cannot stop the original cluster.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -33,6 +33,7 @@ impl Takeovers {
         if theirs.generation != self.local.hello.generation
             && let Some((node, address)) =
                 theirs.node.zip(listed.find(|it| Some(it) == theirs.address.as_ref()))
+            && self.cluster.current().check_removed(node).is_ok()
         {
             self.cluster.record_generation(node, vec![address], theirs.generation);
         }

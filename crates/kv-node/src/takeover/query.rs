@@ -188,13 +188,23 @@ impl Takeovers {
         let mut io =
             self.connector.connect_to(&address, Some(node)).await.map_err(|it| it.to_string())?;
         let (theirs, _version) = handshake::dial(&mut io, &ours).await.map_err(|error| {
-            match matches!(
-                error,
-                HandshakeError::Refused(Refused { refusal: Refusal::Generation { .. }, .. })
-            ) {
-                true => "its release knows no takeover, so it may still serve clients: upgrade it"
-                    .to_owned(),
-                false => error.to_string(),
+            if let HandshakeError::Refused(Refused {
+                refusal: Refusal::Generation { .. }, ..
+            }) = error
+            {
+                "its release knows no takeover, so it may still serve clients: upgrade it"
+                    .to_owned()
+            } else if let HandshakeError::Refused(Refused {
+                refusal: Refusal::Storage { .. },
+                ..
+            }) = error
+            {
+                format!(
+                    "it knows another node {}: leave this one out of the endpoints",
+                    self.local.id
+                )
+            } else {
+                error.to_string()
             }
         })?;
         theirs

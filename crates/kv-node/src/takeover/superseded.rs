@@ -1,6 +1,6 @@
 //! The return of superseded nodes. They serve no client, so a node of the cluster relays the operator's requests.
 
-use std::{future::ready, io};
+use std::{collections::BTreeSet, future::ready, io};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -42,14 +42,25 @@ impl Takeovers {
             };
             Some(self.describe(id, data))
         };
-        let mut survey = self.standings().await?;
+        let survey = self.standings().await?;
+        let cluster = self.cluster.current();
+        let is_stranger = |(id, disk): &(_, Option<u128>)| {
+            !survey.contains_key(id)
+                || disk.zip(cluster.storage_id(*id)).is_some_and(|(old, new)| old != new)
+        };
         let superseded = survey.values().flatten().filter(|it| it.is_superseded());
-        for voter in Vec::from_iter(superseded.flat_map(Standing::voters)) {
-            survey.entry(voter).or_insert_with(|| {
-                Err("it was a voter, but is not a member of this cluster".to_owned())
-            });
-        }
-        Ok(survey.into_iter().filter_map(describe).collect())
+        let strangers = BTreeSet::from_iter(
+            superseded.flat_map(|it| it.voter_disks.iter().copied()).filter(is_stranger),
+        );
+        let strangers = strangers.into_iter().map(|(id, _)| {
+            let data =
+                Err("it was a voter of the old site, but is not a member of this cluster"
+                    .to_owned());
+            Growing(MemberReport { id: id.get(), name: String::new(), data })
+        });
+        let mut members = Vec::from_iter(survey.into_iter().filter_map(describe).chain(strangers));
+        members.sort_by_key(|it| it.id);
+        Ok(members)
     }
 
     pub(super) async fn read_from(

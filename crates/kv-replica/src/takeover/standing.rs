@@ -31,6 +31,8 @@ pub struct Standing {
     pub(super) term: Term,
     /// The voters of its latest membership: two sets if that is joint, and none if it has no membership.
     voters: Vec<BTreeSet<NodeId>>,
+    /// The same voters with their storage ids, since two generations can give one id to different nodes.
+    pub voter_disks: Vec<(NodeId, Option<u128>)>,
     /// In quarantine, the position that a candidate's log must reach.
     lost_end: Option<LogPos>,
 }
@@ -54,6 +56,12 @@ impl Standing {
             (applied.level < Level::FIVE, "is below feature level 5"),
         ];
         let known = core.membership.nodes().values().filter_map(|it| it.storage_id);
+        let voters = voter_sets(core.membership);
+        let voting = core
+            .membership
+            .nodes()
+            .iter()
+            .filter(|(id, _)| voters.iter().any(|it| it.contains(id)));
         Self {
             id: core.id,
             notice: record.notice(last.term),
@@ -75,7 +83,8 @@ impl Standing {
             storage_id,
             members: known.chain([storage_id]).collect(),
             term: core.ballot.term,
-            voters: voter_sets(core.membership),
+            voter_disks: voting.map(|(id, it)| (*id, it.storage_id)).collect(),
+            voters,
             lost_end: core.quarantine.map(|quarantine| match quarantine {
                 Quarantine::Until(index) => LogPos { term: core.ballot.term, index },
                 Quarantine::After(term) => LogPos { term, index: LogIndex(u64::MAX) },
@@ -85,11 +94,6 @@ impl Standing {
 
     pub(super) const fn last(&self) -> LogPos {
         LogPos { term: Term(self.data.log_end.0), index: LogIndex(self.data.log_end.1) }
-    }
-
-    /// Returns the voters of its latest membership.
-    pub fn voters(&self) -> impl Iterator<Item = NodeId> {
-        self.voters.iter().flatten().copied()
     }
 
     /// Returns whether a later generation has superseded the node.

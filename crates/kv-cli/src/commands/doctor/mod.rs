@@ -183,7 +183,9 @@ fn examine(status: &ClusterStatus, index: u64) -> Vec<Finding> {
     found.extend(examine_certificates(status));
     found.extend(examine_backup(status));
     found.extend(collect_advice(status));
-    for blocker in &status.level_blocked {
+    // A node that is down has its own finding. The blocker would advise removing it, even if it is only superseded.
+    let is_up = |id| status.nodes.iter().any(|it| it.id == Some(id) && it.is_up());
+    for blocker in status.level_blocked.iter().filter(|it| is_up(it.id)) {
         let (what, fix) = split_fix(&blocker.reason, "kvctl upgrade");
         found.push(Finding::advice(format!("node {}: {what}", blocker.id), fix));
     }

@@ -7,11 +7,11 @@ use std::cell::Cell;
 use std::collections::HashMap;
 use std::rc::Rc;
 
-use base64::{Engine as _, prelude::BASE64_STANDARD};
-use granit_parser::{BufferedInput, Event, Parser, ScalarStyle, Tag, options};
+use yaml_rust2::parser::{Parser, Tag};
+use yaml_rust2::{Event, scanner::TScalarStyle};
 
-use super::keys::{DEPTH_MAX, Keys, NAMES_MAX, Value, repeated, too_deep};
-use super::node::{Field, Node};
+use super::keys::{DEPTH_MAX, Keys, NAMES_MAX, repeated, too_deep};
+use super::yaml_node::{Field, Node};
 use crate::formats::sink::Stop;
 
 /// The maximum number of nested values. It also applies to the commas in brackets, because the parser reads those to their
@@ -23,22 +23,21 @@ const BYTES_MAX: usize = 128 << 20;
 pub(super) fn read(text: &str, keys: &mut Keys<'_, '_>) -> Result<(), Stop> {
     let mut yaml = Yaml::new(text);
     loop {
-        let event = yaml.next()?;
-        if matches!(event, Event::StreamEnd { .. }) {
-            return Ok(());
-        } else if matches!(event, Event::MappingStart { .. }) {
-            yaml.document(keys)?;
-        } else if event.is_node() && written(&event) != Some("") {
-            let hint = "give each value a name, as in `limit: 100`";
-            return Err(Stop::at(yaml.line, "expected `key: value` pairs", hint));
+        match yaml.next()? {
+            Event::StreamEnd => return Ok(()),
+            Event::MappingStart(..) => yaml.document(keys)?,
+            Event::Scalar(text, ..) if text.is_empty() => {}
+            Event::Nothing | Event::StreamStart | Event::DocumentStart | Event::DocumentEnd => {}
+            Event::Scalar(..)
+            | Event::Alias(_)
+            | Event::SequenceStart(..)
+            | Event::SequenceEnd
+            | Event::MappingEnd => {
+                let hint = "give each value a name, as in `limit: 100`";
+                return Err(Stop::at(yaml.line, "expected `key: value` pairs", hint));
+            }
         }
     }
-}
-
-/// Returns the text of a scalar. The parser reports a missing one as `~`.
-fn written<'a>(event: &'a Event<'_>) -> Option<&'a str> {
-    let (text, style) = event.scalar()?;
-    Some(if matches!(style, ScalarStyle::Plain { implicit: true, .. }) { "" } else { text })
 }
 
 #[derive(Clone, Copy, Default)]
@@ -49,7 +48,7 @@ struct Size {
 
 struct Yaml<'a> {
     text: &'a str,
-    parser: Parser<'static, BufferedInput<Box<dyn Iterator<Item = char> + 'a>>>,
+    parser: Parser<Box<dyn Iterator<Item = char> + 'a>>,
     /// The commas that the parser has read since its last event.
     commas: Rc<Cell<usize>>,
     line: u64,
@@ -67,10 +66,7 @@ impl<'a> Yaml<'a> {
         });
         Self {
             text,
-            parser: Parser::new_from_iter_with_options(
-                Box::new(characters),
-                options! { bom_inside_document_as_content: true },
-            ),
+            parser: Parser::new(Box::new(characters)),
             commas,
             line: 1,
             anchors: HashMap::new(),
@@ -78,8 +74,8 @@ impl<'a> Yaml<'a> {
         }
     }
 
-    fn next(&mut self) -> Result<Event<'static>, Stop> {
-        let Some(next) = self.parser.next() else { return Ok(Event::stream_end()) };
+    fn next(&mut self) -> Result<Event, Stop> {
+        let next = self.parser.next_token();
         if self.commas.take() > ITEMS_MAX {
             let reason = "a value has more than a million items";
             return Err(Stop::at(self.line, reason, "convert the file to JSON"));
@@ -89,7 +85,7 @@ impl<'a> Yaml<'a> {
             let line = error.marker().line();
             Stop::at(line as u64, reason, syntax_hint(self.text, line))
         })?;
-        self.line = at.start.line() as u64;
+        self.line = at.line() as u64;
         Ok(event)
     }
 
@@ -107,7 +103,7 @@ impl<'a> Yaml<'a> {
     }
 
     fn document(&mut self, keys: &mut Keys<'_, '_>) -> Result<(), Stop> {
-        keys.start_document(self.line)?;
+        keys.start_document();
         self.anchors = HashMap::new();
         let mut count = 0;
         let inherited = self.fields(0, &mut |field| {
@@ -132,21 +128,21 @@ impl<'a> Yaml<'a> {
         let mut inherited = None;
         loop {
             let mut event = self.next()?;
-            if matches!(event, Event::MappingEnd { .. }) {
+            if event == Event::MappingEnd {
                 return Ok(inherited.unwrap_or_default());
             }
             // A key is text, whatever its tag.
-            if let Event::Scalar { tag, .. } = &mut event {
-                tag.take_if(|it| it.suffix() != "str");
+            if let Event::Scalar(.., tag) = &mut event {
+                tag.take_if(|it| it.suffix != "str");
             }
-            let (line, key) = (self.line, self.node(&event, depth)?);
+            let (line, key) = (self.line, self.node(event, depth)?);
             let is_merge = matches!(&key, Node::Plain(name) if &**name == "<<");
             let (Node::Plain(name) | Node::String(name)) = key else {
                 let hint = "put text such as {{ name }} in quotes, or render the template first";
                 return Err(Stop::at(line, "expected a key, not a map or a list", hint));
             };
             let event = self.next()?;
-            let value = self.node(&event, depth)?;
+            let value = self.node(event, depth)?;
             self.grow(usize::from(depth > 0), 0)?;
             if !is_merge || value.is_scalar() {
                 add(Field { line, name, value })?;
@@ -158,28 +154,32 @@ impl<'a> Yaml<'a> {
     }
 
     /// Reads the value that starts with `event`.
-    fn node(&mut self, event: &Event<'_>, depth: usize) -> Result<Node, Stop> {
+    fn node(&mut self, event: Event, depth: usize) -> Result<Node, Stop> {
         let before = self.total;
-        let mut node = if depth > DEPTH_MAX {
-            return Err(too_deep(self.line));
-        } else if let Some(anchor) = event.alias_id() {
-            return self.alias(anchor, depth);
-        } else if let Some(text) = written(event) {
-            self.grow(0, text.len())?;
-            let is_plain =
-                matches!(event, Event::Scalar { style: ScalarStyle::Plain { .. }, tag: None, .. });
-            if is_plain { Node::Plain(text.into()) } else { Node::String(text.into()) }
-        } else if matches!(event, Event::SequenceStart { .. }) {
-            self.list(depth + 1)?
-        } else if matches!(event, Event::MappingStart { .. }) {
-            self.map(depth + 1)?
-        } else {
-            return Err(Stop::at(self.line, "not YAML: expected a value", "correct the file"));
+        let (node, anchor, tag) = match event {
+            _ if depth > DEPTH_MAX => return Err(too_deep(self.line)),
+            Event::Alias(anchor) => return self.alias(anchor, depth),
+            Event::Scalar(text, style, anchor, tag) => {
+                self.grow(0, text.len())?;
+                let is_plain = style == TScalarStyle::Plain && tag.is_none();
+                let scalar = if is_plain { Node::Plain } else { Node::String };
+                (scalar(text.into()), anchor, tag)
+            }
+            Event::SequenceStart(anchor, tag) => (self.list(depth + 1)?, anchor, tag),
+            Event::MappingStart(anchor, tag) => (self.map(depth + 1)?, anchor, tag),
+            Event::Nothing
+            | Event::StreamStart
+            | Event::StreamEnd
+            | Event::DocumentStart
+            | Event::DocumentEnd
+            | Event::SequenceEnd
+            | Event::MappingEnd => {
+                return Err(Stop::at(self.line, "not YAML: expected a value", "correct the file"));
+            }
         };
-        if let Some(tag) = event.tag() {
-            node = resolve(tag, node);
-        }
-        if let Some(anchor) = event.anchor_id() {
+        let is_known = |tag: Tag| ["str", "seq", "map"].contains(&&*tag.suffix);
+        let node = if tag.is_none_or(is_known) { node } else { Node::Tagged };
+        if anchor != 0 {
             let Size { items, bytes } = self.total;
             let size = Size { items: items - before.items, bytes: bytes - before.bytes };
             self.anchors.insert(anchor, (node.clone(), size));
@@ -200,11 +200,11 @@ impl<'a> Yaml<'a> {
         let mut items = Vec::new();
         loop {
             let event = self.next()?;
-            if matches!(event, Event::SequenceEnd { .. }) {
+            if event == Event::SequenceEnd {
                 return Ok(Node::List(items.into()));
             }
             self.grow(1, 0)?;
-            items.push(self.node(&event, depth)?);
+            items.push(self.node(event, depth)?);
         }
     }
 
@@ -220,27 +220,6 @@ impl<'a> Yaml<'a> {
         })?;
         inherited.retain(|it| lines.insert(Rc::clone(&it.name), it.line).is_none());
         Ok(Node::Map(fields.into_iter().chain(inherited).collect()))
-    }
-}
-
-/// Applies one of YAML's standard tags. Only its application knows the meaning of any other, such as `!vault`.
-fn resolve(tag: &Tag, node: Node) -> Node {
-    let invalid = |problem, fix| Node::Tagged(Rc::new(Value::Invalid { problem, fix }));
-    match (tag.suffix_in_namespace("tag:yaml.org,2002:").as_deref(), &node) {
-        _ if ["str", "seq", "map"].contains(&tag.suffix()) => node,
-        (Some("str" | "seq" | "map" | "timestamp" | "omap" | "pairs"), _) => node,
-        (Some("int" | "float" | "bool"), Node::String(text)) => Node::Plain(Rc::clone(text)),
-        (Some("null"), Node::String(_)) => Node::Plain("null".into()),
-        (Some("set"), Node::Map(fields)) if fields.iter().all(|it| it.value.is_null()) => {
-            Node::List(fields.iter().map(|it| Node::String(Rc::clone(&it.name))).collect())
-        }
-        (Some("binary"), Node::String(text)) => {
-            match BASE64_STANDARD.decode(String::from_iter(text.split_ascii_whitespace())) {
-                Ok(bytes) => Node::Tagged(Rc::new(Value::Text(bytes.into()))),
-                Err(_) => invalid("is not base64", "correct it, or remove the tag !!binary"),
-            }
-        }
-        _ => invalid("has a tag", "remove the tag, or put the value in quotes"),
     }
 }
 

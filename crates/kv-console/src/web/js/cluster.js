@@ -82,7 +82,7 @@ function nodeFacts(view, cluster, isStuck, expires) {
   const progress = lag > LAG_MIN ? `${number(lag)} entries behind` : "up to date";
   return facts([
     ["Replication", isStuck ? "stuck" : cluster.leader ? progress : "no leader"],
-    view.role === "learner" && ["Revisions behind", number(Math.max(0, cluster.revision - view.revision))],
+    view.role === "learner" && ["Revisions behind", cluster.leader ? number(Math.max(0, cluster.revision - view.revision)) : "unknown"],
     view.role === "learner" && ["Age of the data", view.data_age_ms === null ? "unknown" : duration(Math.ceil(view.data_age_ms / 1000))],
     view.priority > 0 && ["Priority", number(view.priority)],
     ["Log write, p99", millis(view.figures.log_write_p99_ms)],
