@@ -30,7 +30,7 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 34] = [
+const ARROWS: [(&str, &[&str]); 35] = [
     ("raft-core", &[]),
     ("crates/lsm-table", &[]),
     ("lsm-store", &["lsm-table"]),
@@ -47,6 +47,7 @@ const ARROWS: [(&str, &[&str]); 34] = [
     ),
     ("crates/kv-jsonl", &["kv-types"]),
     ("crates/kv-kubernetes", &[]),
+    ("crates/kv-yaml", &[]),
     ("crates/kv-diff", &["kv-kubernetes", "kv-units"]),
     ("crates/kv-backup", &["kv-client-core", "kv-jsonl", "kv-types", "kv-units"]),
     (
@@ -61,6 +62,7 @@ const ARROWS: [(&str, &[&str]); 34] = [
             "kv-net",
             "kv-types",
             "kv-units",
+            "kv-yaml",
             "raft-core",
             "raft-rpc",
         ],
@@ -134,6 +136,7 @@ const ARROWS: [(&str, &[&str]); 34] = [
             "kv-service",
             "kv-state",
             "kv-types",
+            "kv-yaml",
             "raft-core",
         ],
     ),
@@ -152,6 +155,7 @@ const ARROWS: [(&str, &[&str]); 34] = [
             "kv-state",
             "kv-types",
             "kv-units",
+            "kv-yaml",
             "lsm-store",
             "raft-core",
         ],

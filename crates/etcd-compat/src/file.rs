@@ -31,7 +31,8 @@ pub(super) fn read_text(path: &Path) -> Result<String, ConfigError> {
 }
 
 pub(super) fn parse(path: &Path, text: &str) -> Result<Flags, ConfigError> {
-    let parser = Parser::new_from_str(text.trim_start_matches('\u{feff}'));
+    let text = kv_yaml::indent_closing_brackets(text.trim_start_matches('\u{feff}'));
+    let parser = Parser::new_from_str(&text);
     let mut reader = Reader { path, parser, line: 1, flags: Flags::default() };
     loop {
         let event = reader.next()?;
@@ -160,5 +161,16 @@ fn as_flag(flag: &Flag, text: String) -> String {
         (Kind::Switch, "n" | "no" | "off") => "false".to_owned(),
         (Kind::Duration, _) if text.parse::<u64>().is_ok() => text + "ns",
         (Kind::Switch | Kind::Text | Kind::Duration, _) => text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn list_of_quoted_strings_may_close_under_its_key() {
+        let flags = parse(Path::new("f"), "cipher-suites: [\n  'A',\n  'B'\n]\nlast: 1\n").unwrap();
+        assert!(matches!(&flags.unknown[..], [key] if key.ends_with("last")));
     }
 }

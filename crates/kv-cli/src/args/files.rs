@@ -73,6 +73,9 @@ pub(crate) struct Reading {
     /// Whether a repeated key and a partial export are errors instead of warnings.
     #[arg(skip)]
     pub(crate) is_strict: bool,
+    /// Whether another file may fill an empty map, so that it is only reported as such.
+    #[arg(skip)]
+    pub(crate) is_layer: bool,
     #[command(flatten)]
     pub(crate) csv: CsvOptions,
 }

@@ -57,7 +57,7 @@ pub(super) fn format(
         Ok(FileFormat::Yaml)
     } else if let Some(format @ (FileFormat::Toml | FileFormat::Properties)) = named
         && !json.starts_with(b"{")
-        && (first.contains(&b'=') || !csv::has_header(&first))
+        && (first.iter().any(|it| b"=#!".contains(it)) || !csv::has_header(&first))
     {
         Ok(format)
     } else if is_range_response(head) {

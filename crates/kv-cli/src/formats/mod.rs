@@ -29,6 +29,7 @@ use std::path::{Path, PathBuf};
 use clap::Parser;
 
 use self::input::Input;
+pub(crate) use self::map::EMPTY_MAP_FIX;
 use self::sink::Sink;
 pub(crate) use self::sink::{Collection, Entry, Item, Place, Stop};
 use crate::args::{FileFormat, Reading};

@@ -67,6 +67,8 @@ impl From<String> for Invalid {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Collection {
     Map,
+    /// In a layer, this follows a map that was written without any field.
+    EmptyMap,
     List,
 }
 

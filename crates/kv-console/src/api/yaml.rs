@@ -1,6 +1,5 @@
 //! Checks the syntax of a value before the editor saves it. Browsers have a parser for JSON, but none for YAML.
 
-use granit_parser::Parser;
 use kv_net::{IncomingBody, Reservation};
 use kv_types::Fault;
 use serde_json::{Value, json};
@@ -13,7 +12,7 @@ const BYTES_MAX: usize = 256 << 10;
 /// The time and the memory for parsing a byte, relative to those for encoding it.
 const COST_PER_BYTE: usize = 64;
 
-/// Reports the first syntax error in a draft, if there is one.
+/// Reports the first error in a draft, if there is one.
 pub(super) async fn check(
     store: &Store<'_>,
     query: Query<'_>,
@@ -25,7 +24,7 @@ pub(super) async fn check(
     let cost = text.len() * COST_PER_BYTE;
     upload::reserve(store.service, &mut memory, cost)?;
     let parse = || {
-        let error = Parser::new_from_str(text).find_map(Result::err);
+        let error = kv_yaml::check(text).err();
         json!({ "error": error.map(|it| json!({ "line": it.marker().line(), "reason": it.info() })) })
     };
     Ok(store.service.offload().run(cost, parse).await)

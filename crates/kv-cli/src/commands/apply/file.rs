@@ -1,6 +1,7 @@
 //! Reads the files, and lets later ones override earlier ones.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -8,10 +9,10 @@ use kv_client_core::KEY_BYTES_MAX;
 use kv_jsonl::lines::{self, Lines};
 use kv_units::counted;
 
-use crate::args::{Apply, KeyForm, Reading};
+use crate::args::{Apply, KeyForm, Lists, Reading};
 use crate::commands::import::{is_skipped, prefixed};
 use crate::failure::Failure;
-use crate::formats::{self, Collection, Entry, Item, Place, Stop};
+use crate::formats::{self, Collection, EMPTY_MAP_FIX, Entry, Item, Stop};
 use crate::output::{cell, narrate};
 
 /// The limits of all files together, which are held in memory. They exceed those of a transaction, since only changes are written.
@@ -40,17 +41,22 @@ impl Size {
 /// The content of one or more files, with full keys.
 #[derive(Default)]
 pub(super) struct Wanted {
-    pub(super) entries: BTreeMap<Bytes, (Place, Bytes)>,
+    pub(super) entries: BTreeMap<Bytes, Bytes>,
     /// The keys that had a lease when they were exported. They are neither written nor pruned.
     pub(super) leased: BTreeSet<Bytes>,
     pub(super) collections: BTreeMap<Bytes, Collection>,
+    /// The name of a file whose keys all start with the prefix.
+    pub(super) prefixed_file: Option<String>,
 }
 
 impl Wanted {
     /// Merges the maps of a later file into these. Its lists and values replace whatever had their name.
     fn override_with(&mut self, later: Self) {
         for (name, kind) in &later.collections {
-            self.entries.remove(name);
+            // An export has `a` beside the map `a/` if both exist.
+            if !self.collections.contains_key(&children(name).start) {
+                self.entries.remove(name);
+            }
             if *kind == Collection::List || self.collections.get(name) == Some(&Collection::List) {
                 self.remove_children(name);
             }
@@ -66,11 +72,34 @@ impl Wanted {
     }
 
     fn remove_children(&mut self, name: &[u8]) {
-        let name = name.strip_suffix(b"/").unwrap_or(name);
-        let [start, end] = [b'/', b'/' + 1].map(|last| Bytes::from([name, &[last]].concat()));
-        self.entries.extract_if(&start..&end, |_, _| true).for_each(drop);
-        self.collections.extract_if(&start..&end, |_, _| true).for_each(drop);
+        self.entries.extract_if(children(name), |_, _| true).for_each(drop);
+        self.collections.extract_if(children(name), |_, _| true).for_each(drop);
     }
+
+    /// Treats the maps that no file has filled like the empty maps of a single file.
+    fn settle_empty_maps(&mut self, lists: Option<Lists>) -> Result<(), Failure> {
+        for (name, kind) in self.collections.iter().rev() {
+            if *kind == Collection::List || self.entries.range(children(name)).next().is_some() {
+                continue;
+            }
+            let problem = format!("no file gives the map \"{}\" a value", cell(name));
+            if lists == Some(Lists::Keys) {
+                return Err(Failure::usage(problem, EMPTY_MAP_FIX));
+            }
+            narrate(&format!("warning: {problem}; {EMPTY_MAP_FIX}"));
+            if *kind == Collection::EmptyMap {
+                self.entries.insert(name.clone(), "{}".into());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the range of the keys in a map or a list.
+fn children(name: &[u8]) -> Range<Bytes> {
+    let name = name.strip_suffix(b"/").unwrap_or(name);
+    let [start, end] = [b'/', b'/' + 1].map(|last| [name, &[last]].concat().into());
+    start..end
 }
 
 /// Reads all files. Blocks.
@@ -87,6 +116,12 @@ pub(super) fn load(args: &Apply) -> Result<Wanted, Failure> {
         let name = lines::name(path);
         let file = read(path, args, &mut sizes).map_err(|stop| stop.into_failure(&name))?;
         let is_empty = file.entries.is_empty() && file.collections.is_empty();
+        let doubled = args.prefix.repeat(2);
+        if !file.entries.is_empty()
+            && file.entries.keys().all(|it| it.starts_with(doubled.as_bytes()))
+        {
+            wanted.prefixed_file = Some(name.clone());
+        }
         wanted.override_with(file);
         // A failed download or template leaves an empty file, which must neither pass a check nor prune everything.
         if is_empty || wanted.entries.is_empty() {
@@ -94,6 +129,9 @@ pub(super) fn load(args: &Apply) -> Result<Wanted, Failure> {
                 "check the step that produces it; to delete all keys, use `kvctl del --prefix`";
             return Err(Failure::usage(format!("{name} has no keys"), hint));
         }
+    }
+    if args.files.len() > 1 {
+        wanted.settle_empty_maps(args.reading.lists)?;
     }
     Ok(wanted)
 }
@@ -107,8 +145,11 @@ fn read(path: &Path, args: &Apply, [entries, collections]: &mut [Size; 2]) -> Re
         if args.keys == Some(KeyForm::Full) { key.clone() } else { prefixed(prefix, key) }
     };
     let needs_structure = args.files.len() > 1 || args.reading.lists.is_some();
-    let (mut file, options) =
-        (Wanted::default(), Reading { is_strict: true, ..args.reading.clone() });
+    let (mut file, options) = (
+        Wanted::default(),
+        Reading { is_strict: true, is_layer: args.files.len() > 1, ..args.reading.clone() },
+    );
+    let mut placed = BTreeMap::new();
     let reader = Lines::open(path).map_err(Stop::Io)?.into_reader();
     formats::read(reader, path, &options, &mut |item| {
         match item {
@@ -116,14 +157,16 @@ fn read(path: &Path, args: &Apply, [entries, collections]: &mut [Size; 2]) -> Re
                 entries.add(&key, &value).map_err(|reason| stop(Some(place), reason, SPLIT))?;
                 if is_skipped(&key, leased, false) {
                     file.leased.insert(full(&key));
-                } else if let Some((earlier, _)) = file.entries.insert(full(&key), (place, value)) {
+                } else if let Some((earlier, _)) = placed.insert(full(&key), (place, value)) {
                     let reason = format!("\"{}\" is already defined on {earlier}", cell(&key));
                     return Err(stop(Some(place), reason, "remove one of the two"));
                 }
             }
             Item::Collection(name, kind) if needs_structure => {
                 collections.add(&name, &[]).map_err(|reason| stop(None, reason, SPLIT))?;
-                file.collections.insert(full(&name), kind);
+                file.collections.extend(
+                    Some((full(&name), kind)).filter(|it| it.0.starts_with(prefix.as_bytes())),
+                );
             }
             Item::Collection(..) => {}
             Item::Deletion(place, _) => {
@@ -142,15 +185,16 @@ fn read(path: &Path, args: &Apply, [entries, collections]: &mut [Size; 2]) -> Re
             counted(file.leased.len() as u64, "key")
         ));
     }
-    for (key, (place, _)) in &file.entries {
+    for (key, (place, value)) in placed {
         let (problem, hint) = if !key.starts_with(prefix.as_bytes()) {
             (format!("does not start with {prefix}"), "remove the key, or omit --keys full")
         } else if key.len() > KEY_BYTES_MAX {
             (format!("is longer than {KEY_BYTES_MAX} bytes"), "shorten the key")
         } else {
+            file.entries.insert(key, value);
             continue;
         };
-        return Err(stop(Some(*place), format!("\"{}\" {problem}", cell(key)), hint));
+        return Err(stop(Some(place), format!("\"{}\" {problem}", cell(&key)), hint));
     }
     Ok(file)
 }

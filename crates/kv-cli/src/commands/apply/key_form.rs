@@ -6,12 +6,11 @@ use std::collections::BTreeSet;
 
 use futures::TryStreamExt as _;
 use kv_client_core::Client;
-use kv_jsonl::lines;
 
 use super::file::Wanted;
 use crate::args::Apply;
 use crate::failure::Failure;
-use crate::output::cell;
+use crate::output::{cell, narrate};
 
 /// Fails if `--keys` is needed to tell what the user means.
 pub(super) async fn check(kv: &Client, args: &Apply, wanted: &Wanted) -> Result<(), Failure> {
@@ -35,18 +34,24 @@ pub(super) async fn check(kv: &Client, args: &Apply, wanted: &Wanted) -> Result<
         }
     }
     let is_settled = created.is_empty() && abandoned.is_empty();
-    let subject = if doubtful.len() == wanted.entries.len() && !is_settled {
-        "every key".to_owned()
-    } else if let Some(moved) = created.intersection(&abandoned).next() {
-        format!("the existing key \"{}\"", cell(moved))
-    } else {
-        return Ok(());
-    };
-    let files = Vec::from_iter(args.files.iter().map(|it| lines::name(it))).join(", ");
-    Err(Failure::usage(
-        format!("{subject} in {files} already starts with {prefix}"),
-        format!(
-            "pass --keys full to store them as they are, or --keys relative to store them under {prefix}{prefix}"
-        ),
-    ))
+    let hint = format!(
+        "pass --keys full to store them as they are, or --keys relative to store them under {prefix}{prefix}"
+    );
+    if let Some(name) = wanted.prefixed_file.as_ref().filter(|_| !is_settled) {
+        return Err(Failure::usage(
+            format!("every key in {name} already starts with {prefix}"),
+            hint,
+        ));
+    }
+    if let Some(moved) = created.intersection(&abandoned).next() {
+        let problem = format!(
+            "some keys already start with {prefix}, such as the existing \"{}\"",
+            cell(moved)
+        );
+        if args.prune {
+            return Err(Failure::usage(problem, hint));
+        }
+        narrate(&format!("warning: {problem}; {hint}"));
+    }
+    Ok(())
 }

@@ -64,13 +64,13 @@ impl Plan {
     pub(super) async fn new(
         kv: &Client,
         args: &Apply,
-        Wanted { entries, leased, collections }: Wanted,
+        Wanted { entries, leased, collections, .. }: Wanted,
         mut preview: Preview<'_>,
     ) -> Result<Self, Failure> {
         let range = kv_client_core::prefix(args.prefix.as_bytes());
         let mut stored = kv.range(range.clone()).stream();
         let mut plan = Self::empty(range);
-        let mut wanted = entries.into_iter().map(|(key, (_place, value))| (key, value)).peekable();
+        let mut wanted = entries.into_iter().peekable();
         let is_in_list = |key: &[u8]| {
             let mut ends = (0..=key.len()).filter(|end| matches!(key.get(*end), None | Some(b'/')));
             ends.any(|end| collections.get(&key[..end]) == Some(&Collection::List))

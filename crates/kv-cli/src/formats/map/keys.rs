@@ -14,9 +14,11 @@ use crate::formats::sink::{Collection, Entry, Invalid, Item, Place, Sink, Stop, 
 pub(super) const DEPTH_MAX: usize = 64;
 /// The number of names that are remembered, so that a streamed file needs bounded memory.
 pub(super) const NAMES_MAX: usize = 1_000_000;
+/// The number of empty maps that are named, so that they do not crowd out other warnings.
+const EMPTY_MAPS_MAX: u64 = 20;
 
 const NULL_FIX: &str = "put the value in quotes, or choose --nulls empty or --nulls skip";
-const EMPTY_MAP_FIX: &str = "write `true` if it turns a feature on, as Traefik's `tls` does; otherwise remove it, or write \"{}\" in quotes";
+pub(crate) const EMPTY_MAP_FIX: &str = "write `true` if it turns a feature on, as Traefik's `tls` does; otherwise remove it, or write \"{}\" in quotes";
 const DOCUMENTS_FIX: &str = "save each document as a file, and pass those that you need to `kvctl apply`: later files override earlier ones";
 const LISTS_HINT: &str = "each list is stored as one JSON value; pass --lists keys for a key per item, as Traefik and confd need, or --lists json to confirm";
 
@@ -70,6 +72,7 @@ pub(super) struct Keys<'a, 'b> {
     keys: Names,
     /// The number of entries so far, valid or not.
     entries: u64,
+    empty_maps: u64,
     /// The line on which the current document starts, unless it is the first.
     document: u64,
 }
@@ -85,6 +88,7 @@ impl<'a, 'b> Keys<'a, 'b> {
             siblings,
             keys,
             entries: 0,
+            empty_maps: 0,
             document: 0,
         }
     }
@@ -131,6 +135,13 @@ impl<'a, 'b> Keys<'a, 'b> {
         }
         // Its mere presence may mean something: without `tls: {}`, Traefik serves a route in plain text.
         let key = format!("{}{name}", self.path);
+        if self.options.is_layer {
+            return if fields == 0 {
+                self.sink.item(Item::Collection(key.into(), Collection::EmptyMap))
+            } else {
+                Ok(())
+            };
+        }
         if self.splits_lists() {
             let problem = "is a map without values, so no key would show that it exists";
             return self.emit(line, key, Value::Invalid { problem, fix: EMPTY_MAP_FIX }, None);
@@ -141,7 +152,10 @@ impl<'a, 'b> Keys<'a, 'b> {
             "gets no key"
         };
         let text = format!("the empty map {:?} {result}; {EMPTY_MAP_FIX}", excerpt(&key));
-        self.sink.warn(Place::line(line), &text)?;
+        self.empty_maps += 1;
+        let text =
+            if self.empty_maps > EMPTY_MAPS_MAX { "further maps are empty too" } else { &text };
+        self.sink.warn(Place::line(line), text)?;
         if fields == 0 { self.emit(line, key, Value::Text("{}".into()), None) } else { Ok(()) }
     }
 

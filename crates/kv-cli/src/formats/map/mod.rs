@@ -14,6 +14,7 @@ mod yaml;
 use std::io::Read as _;
 
 pub(super) use self::env::is_assignment;
+pub(crate) use self::keys::EMPTY_MAP_FIX;
 use self::keys::Keys;
 use super::input::{HEAD_BYTES, Input};
 use super::sink::{Item, Place, Sink, Stop};
@@ -36,6 +37,7 @@ pub(super) fn json(mut input: Input, options: &Reading, sink: &mut Sink<'_>) -> 
 
 pub(super) fn yaml(input: Input, options: &Reading, sink: &mut Sink<'_>) -> Result<(), Stop> {
     let text = utf8(whole(input, "YAML", TEXT_BYTES_MAX)?)?;
+    let text = kv_yaml::indent_closing_brackets(&text);
     read_checked(options, sink, |keys| yaml::read(&text, keys))
 }
 

@@ -52,7 +52,12 @@ impl Source<'_> {
             _ if depth > DEPTH_MAX => return Err(too_deep(self.line(value.span().start))),
             DeValue::String(text) => Node::String(text.as_ref().into()),
             DeValue::Datetime(_) => Node::String(written().into()),
-            // Few programs would parse `+1_000`.
+            // Few programs would parse `+1_000` or `0o7`.
+            DeValue::Integer(it)
+                if let Ok(number) = i128::from_str_radix(it.as_str(), it.radix()) =>
+            {
+                Node::Plain(number.to_string().into())
+            }
             DeValue::Integer(_) | DeValue::Float(_) | DeValue::Boolean(_) => {
                 Node::Plain(written().trim_start_matches('+').replace('_', "").into())
             }

@@ -7,11 +7,12 @@ use std::cell::Cell;
 use std::collections::HashMap;
 use std::rc::Rc;
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use yaml_rust2::parser::{Parser, Tag};
 use yaml_rust2::{Event, scanner::TScalarStyle};
 
-use super::keys::{DEPTH_MAX, Keys, NAMES_MAX, repeated, too_deep};
-use super::yaml_node::{Field, Node};
+use super::keys::{DEPTH_MAX, Keys, NAMES_MAX, Value, repeated, too_deep};
+use super::node::{Field, Node};
 use crate::formats::sink::Stop;
 
 /// The maximum number of nested values. It also applies to the commas in brackets, because the parser reads those to their
@@ -103,7 +104,7 @@ impl<'a> Yaml<'a> {
     }
 
     fn document(&mut self, keys: &mut Keys<'_, '_>) -> Result<(), Stop> {
-        keys.start_document();
+        keys.start_document(self.line)?;
         self.anchors = HashMap::new();
         let mut count = 0;
         let inherited = self.fields(0, &mut |field| {
@@ -177,8 +178,10 @@ impl<'a> Yaml<'a> {
                 return Err(Stop::at(self.line, "not YAML: expected a value", "correct the file"));
             }
         };
-        let is_known = |tag: Tag| ["str", "seq", "map"].contains(&&*tag.suffix);
-        let node = if tag.is_none_or(is_known) { node } else { Node::Tagged };
+        let node = match tag {
+            Some(tag) => resolve(&tag, node),
+            None => node,
+        };
         if anchor != 0 {
             let Size { items, bytes } = self.total;
             let size = Size { items: items - before.items, bytes: bytes - before.bytes };
@@ -223,13 +226,36 @@ impl<'a> Yaml<'a> {
     }
 }
 
-/// Names the invisible characters that may have caused a syntax error. The parser often notices them a line late.
+/// Applies one of YAML's standard tags. Only its application knows the meaning of any other, such as `!vault`.
+fn resolve(tag: &Tag, node: Node) -> Node {
+    let invalid = |problem, fix| Node::Tagged(Rc::new(Value::Invalid { problem, fix }));
+    match (format!("{}{}", tag.handle, tag.suffix).strip_prefix("tag:yaml.org,2002:"), &node) {
+        _ if ["str", "seq", "map"].contains(&&*tag.suffix) => node,
+        (Some("str" | "seq" | "map" | "timestamp" | "omap" | "pairs"), _) => node,
+        (Some("int" | "float" | "bool"), Node::String(text)) => Node::Plain(Rc::clone(text)),
+        (Some("null"), Node::String(_)) => Node::Plain("null".into()),
+        (Some("set"), Node::Map(fields)) if fields.iter().all(|it| it.value.is_null()) => {
+            Node::List(fields.iter().map(|it| Node::String(Rc::clone(&it.name))).collect())
+        }
+        (Some("binary"), Node::String(text)) => {
+            match BASE64_STANDARD.decode(String::from_iter(text.split_ascii_whitespace())) {
+                Ok(bytes) => Node::Tagged(Rc::new(Value::Text(bytes.into()))),
+                Err(_) => invalid("is not base64", "correct it, or remove the tag !!binary"),
+            }
+        }
+        _ => invalid("has a tag", "remove the tag, or put the value in quotes"),
+    }
+}
+
+/// Names a likely cause of a syntax error. The parser often notices it a line late.
 fn syntax_hint(text: &str, line: usize) -> &'static str {
     let nearby = || text.lines().take(line).skip(line.saturating_sub(2));
     if nearby().any(|it| it.trim_start_matches(' ').starts_with('\t')) {
         "indent with spaces instead of tabs"
     } else if nearby().any(|it| it.contains('\u{a0}')) {
         "replace the no-break spaces (U+00A0) in this line or the one before"
+    } else if nearby().last().is_some_and(|it| it.trim_start().starts_with([']', '}'])) {
+        "indent the bracket further than its key, and check that it has an opening one"
     } else {
         "correct the file, or check --format"
     }

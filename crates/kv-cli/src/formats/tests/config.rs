@@ -278,19 +278,29 @@ fn standard_tags_are_resolved() {
 }
 
 #[test]
+fn invalid_yaml_that_0_6_0_accepted_still_works() {
+    check(
+        "a.yml --lists json",
+        "# itâ\u{80}\u{99}s\na: [>=1.0]\nb: \x1b",
+        &[r#"a=[">=1.0"]"#, "b=\x1b"],
+        &[],
+    );
+}
+
+#[test]
 fn brackets_may_close_under_their_key() {
     let text = "a:\n  b: [\n    \"x\",\n    'y'\n  ]\n  c: {\n    \"d\": \"z\"\n  }\n";
     check("- --lists json", text, &[r#"a/b=["x","y"]"#, "a/c/d=z"], &[]);
 }
 
 #[test]
-fn toml_values_are_stored_as_written() {
+fn toml_values_become_ordinary_text() {
     let text = "z = 'id,key,value'\n[db]\nport = +5_432\nv = 1.10\nmode = 0o750\n\"a.b\".at = 1979-05-27 07:32:00\ns = \"\"\"\nx\n\\u00e9\"\"\"\n";
     let pairs = [
         "z=id,key,value",
         "db/port=5432",
         "db/v=1.10",
-        "db/mode=0o750",
+        "db/mode=488",
         "db/a.b/at=1979-05-27 07:32:00",
         "db/s=x\né",
     ];
@@ -312,6 +322,7 @@ fn properties_are_read_as_java_reads_them() {
     for ending in ["\n", "\r\n", "\r"] {
         check("a.properties", text.replace('\n', ending), &pairs, &[]);
     }
+    check("a.properties", "# id, key, value\na=b,c,d", &["a=b,c,d"], &[]);
     check("a.properties", b"a=1\nb=\xe9", &["a=1", "b=é"], &["line 2…ISO 8859-1"]);
     check("a.properties", "a=1\nb=C:\\users", &[], &["invalid line 2"]);
 }

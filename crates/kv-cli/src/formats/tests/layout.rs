@@ -31,6 +31,8 @@ fn map_without_keys_is_never_silent() {
     }
     check("a.yml --lists json", "tls: {}", &["tls={}"], &["warning…\"tls\"…write `true`"]);
     check("a.yml --nulls skip", "tls: {options: ~}", &[], &["warning…\"tls\" gets no key"]);
+    let many = String::from_iter((0..99).map(|it| format!("a{it}: {{}}\n"))) + "b: []";
+    assert!(read_text("a.yml", many).messages.last().unwrap().contains("--lists keys"));
     check("a.yml --lists keys", "tls: '{}'", &["tls={}"], &[]);
 }
 

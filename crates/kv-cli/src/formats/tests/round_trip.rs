@@ -57,7 +57,7 @@ proptest! {
     }
 
     #[test]
-    fn another_parser_reads_the_same_value(value in text()) {
+    fn loader_that_resolves_types_reads_the_same_value(value in text()) {
         let yaml = export(&BTreeMap::from([("a/b".to_owned(), value.clone().into())]));
         let read = &YamlLoader::load_from_str(&yaml).unwrap()[0]["a"]["b"];
         let read = read.as_str().map(str::to_owned).or_else(|| Some(read.as_i64()?.to_string()));
