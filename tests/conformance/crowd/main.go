@@ -1,7 +1,7 @@
 // Command crowd measures a store that has very many of something: watches, connections, leases, keys or queued writes.
 // Each part gets a new cluster with default settings.
 //
-// Given two programs, it lets them take turns, and prints their medians and how many times better the first is.
+// Given several programs, it lets them take turns, and prints their medians and how many times better the first is.
 package main
 
 import (
@@ -17,7 +17,7 @@ var (
 	parts  = flag.String("parts", "watches,prefix-watches,fan-out,agents,leases,keys,neighbour", "what to run; also: memory, same-node, small-writes, transactions, one-user, storm, follower-storm")
 	scale  = flag.Float64("scale", 1, "multiplies the number of watches, connections, leases and keys")
 	rounds = flag.Int("rounds", 1, "the number of runs of each store")
-	alone  = flag.Bool("alone", false, "skip etcd")
+	alone  = flag.Bool("alone", false, "skip etcd and the previous release")
 )
 
 var scenarios = map[string]func(*trial){
@@ -36,14 +36,14 @@ func usage(problem string) {
 
 func main() {
 	flag.Usage = func() {
-		fmt.Fprintln(os.Stderr, "usage: crowd [FLAGS] KV_SERVER ETCD")
+		fmt.Fprintln(os.Stderr, "usage: crowd [FLAGS] KV_SERVER ETCD [PREVIOUS]")
 		flag.PrintDefaults()
 	}
 	flag.Parse()
 	programs, selected := flag.Args(), strings.Split(*parts, ",")
 	switch {
-	case len(programs) != 2:
-		usage("expected two programs")
+	case len(programs) < 2 || len(programs) > 3:
+		usage("expected two or three programs")
 	case *scale < 0.01 || *rounds < 1:
 		usage("-scale must be at least 0.01, and -rounds at least 1")
 	case *alone:

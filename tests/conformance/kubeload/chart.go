@@ -22,7 +22,7 @@ var charted = []string{
 func draw(table *results.Table, path string) {
 	const axis, octave, pitch, top = 390.0, 64.0, 22, 50
 	rows := slices.DeleteFunc(slices.Clone(table.Rows), func(row string) bool {
-		ratio := table.Ratio(row)
+		ratio := table.Ratio(row, 1)
 		return math.IsNaN(ratio) || ratio >= 1 && !slices.Contains(charted, row)
 	})
 	var svg strings.Builder
@@ -37,7 +37,7 @@ func draw(table *results.Table, path string) {
 			x, top-2, bottom, x, top-6, math.Exp2(power))
 	}
 	for i, row := range rows {
-		ratio, y, color := table.Ratio(row), top+pitch*i, "#2b7bba"
+		ratio, y, color := table.Ratio(row, 1), top+pitch*i, "#2b7bba"
 		if ratio < 1 {
 			color = "#d1495b"
 		}

@@ -1,7 +1,7 @@
 // Command kubeload measures a store on the requests that kube-apiserver sends: three nodes, mutual TLS, default
 // settings, etcd's Go client, and watches with prev_kv on every node.
 //
-// Given two programs, it runs them in alternation, and prints their medians and how many times better the first is.
+// Given several programs, it runs them in alternation, and prints their medians and how many times better the first is.
 package main
 
 import (
@@ -20,7 +20,7 @@ var (
 	podSize   = flag.Int("size", 4096, "the size of a pod in bytes")
 	rounds    = flag.Int("rounds", 1, "the number of runs of each store")
 	parts     = flag.String("parts", "kubernetes,sizes,incompressible,users", "what to run; also: capacity, catch-up, pauses, soak, swap, limits, training")
-	alone     = flag.Bool("alone", false, "skip etcd")
+	alone     = flag.Bool("alone", false, "skip etcd and the previous release")
 	gigabytes = flag.Float64("gigabytes", 20, "the live data of the capacity part")
 	keyCount  = flag.Int("keys", 20_000_000, "the number of keys of the capacity part")
 	steps     = flag.String("steps", "compact,replace,restart,repair,snapshot,backup,verify", "the steps of the capacity part")
@@ -43,20 +43,20 @@ func usage(problem string) {
 
 func main() {
 	flag.Usage = func() {
-		fmt.Fprintln(os.Stderr, "usage: kubeload [FLAGS] KV_SERVER ETCD")
+		fmt.Fprintln(os.Stderr, "usage: kubeload [FLAGS] KV_SERVER ETCD [PREVIOUS]")
 		flag.PrintDefaults()
 	}
 	flag.Parse()
 	programs, selected := flag.Args(), strings.Split(*parts, ",")
 	switch {
-	case len(programs) != 2:
-		usage("expected two programs")
+	case len(programs) < 2 || len(programs) > 3:
+		usage("expected two or three programs")
 	case *podCount < 2*workers || *podSize < 1 || *rounds < 1:
 		usage(fmt.Sprintf("-pods must be at least %d, and -size and -rounds at least 1", 2*workers))
 	case *keyCount < 1000 || *gigabytes*1e9*largeShare > float64(*keyCount)*1e6:
 		usage("-keys must be at least 1000, and 20,000 for each of -gigabytes")
 	case *alone && *chart != "":
-		usage("-chart needs both programs")
+		usage("-chart needs etcd")
 	case *alone:
 		programs = programs[:1]
 	}

@@ -1,7 +1,7 @@
 // Command zones measures a store as most clusters run: in three availability zones, on network disks, and far below its
-// capacity. Both programs get the same etcd flags.
+// capacity. All programs get the same etcd flags.
 //
-// Given two programs, it lets them take turns, and prints their medians and how many times better the first is.
+// Given several programs, it lets them take turns, and prints their medians and how many times better the first is.
 package main
 
 import (
@@ -24,7 +24,7 @@ var (
 	parts     = flag.String("parts", "idle,steady,watch,neighbor,freeze", "what to run")
 	nodeFlags = flag.String("flags", "", "further etcd `flags` for every node")
 	standbys  = flag.Int("standbys", 0, "instead of etcd, compare kv-server with this many standbys, 30 ms away, to itself without them")
-	alone     = flag.Bool("alone", false, "skip etcd")
+	alone     = flag.Bool("alone", false, "skip etcd and the previous release")
 )
 
 var network slow.Network
@@ -48,7 +48,7 @@ func usage(problem string) {
 
 func main() {
 	flag.Usage = func() {
-		fmt.Fprintln(os.Stderr, "usage: zones [FLAGS] KV_SERVER ETCD")
+		fmt.Fprintln(os.Stderr, "usage: zones [FLAGS] KV_SERVER ETCD [PREVIOUS]")
 		flag.PrintDefaults()
 	}
 	flag.Parse()
@@ -58,13 +58,14 @@ func main() {
 	}
 	programs, selected := flag.Args(), strings.Split(*parts, ",")
 	switch {
-	case len(programs) != 2:
-		usage("expected two programs")
+	case len(programs) < 2 || len(programs) > 3:
+		usage("expected two or three programs")
 	case *roundTrip < 0 || *syncDelay < 0 || *valueSize < 0 || *length < time.Second || *rounds < 1:
 		usage("-duration must be at least 1s, -rounds at least 1, and no flag negative")
 	case *standbys > 0:
-		programs[1] = programs[0]
-		*nodeFlags += fmt.Sprint(" --max-learners=", *standbys)
+		programs = []string{programs[0], programs[0]}
+		// The check refuses new members for a few seconds after a start.
+		*nodeFlags += fmt.Sprint(" --strict-reconfig-check=false --max-learners=", *standbys)
 	case *alone:
 		programs = programs[:1]
 	}

@@ -1,4 +1,4 @@
-// Package results collects the samples of a benchmark of two programs, and compares them.
+// Package results collects the samples of a benchmark, and compares the first program with the others.
 package results
 
 import (
@@ -12,13 +12,13 @@ import (
 // A Recorder stores one sample of a row.
 type Recorder func(row string, value float64)
 
-// Table holds the samples of both programs.
+// Table holds the samples of this build, etcd and the previous release, in that order.
 type Table struct {
 	Rows    []string
-	samples [2]map[string][]float64
+	samples [3]map[string][]float64
 }
 
-// Recorder returns the recorder of program 0 or 1.
+// Recorder returns the recorder of program 0, 1 or 2.
 func (r *Table) Recorder(side int) Recorder {
 	if r.samples[side] == nil {
 		r.samples[side] = map[string][]float64{}
@@ -41,19 +41,25 @@ func Median(samples []float64) float64 {
 	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
 }
 
-// Ratio returns how many times better the first program is.
-func (r *Table) Ratio(row string) float64 {
-	ours, theirs := Median(r.samples[0][row]), Median(r.samples[1][row])
+// Ratio returns how many times better the first program is than the other.
+func (r *Table) Ratio(row string, other int) float64 {
+	ours, theirs := Median(r.samples[0][row]), Median(r.samples[other][row])
 	if strings.HasSuffix(row, "/s") && !strings.Contains(row, "cpu-") {
 		return ours / theirs
 	}
 	return theirs / ours
 }
 
-// Print writes the medians and the ratio of each row.
+// Print writes the medians of each row, and after each but the first, the ratio to it.
 func (r *Table) Print() {
 	for _, row := range r.Rows {
-		line := fmt.Sprintf("%-40s %12.1f %12.1f %8.2f", row, Median(r.samples[0][row]), Median(r.samples[1][row]), r.Ratio(row))
+		line := fmt.Sprintf("%-40s %12.1f", row, Median(r.samples[0][row]))
+		for other := 1; other < len(r.samples); other++ {
+			line += fmt.Sprintf(" %12.1f %8.2f", Median(r.samples[other][row]), r.Ratio(row, other))
+		}
+		if r.Ratio(row, 2) < 1/1.1 {
+			line += "  worse than the previous release"
+		}
 		fmt.Println(strings.TrimRight(strings.ReplaceAll(line, "NaN", "   "), " "))
 	}
 }
