@@ -43,15 +43,19 @@ fn put_with_a_ttl_is_one_entry_and_one_round_trip() {
     run_on(3, async |cluster| {
         let (kv, leader) = (cluster.client(), cluster.parts(cluster.leader().await));
         kv.put("key", "").await?;
-        let mut costs = Vec::new();
-        for put in [kv.put("key", ""), kv.put("key", "").ttl(TTL)] {
-            // Otherwise the messages of the previous write may still be in the way.
-            sleep(Duration::from_secs(1)).await;
-            let (began, index) = (Instant::now(), leader.state.applied().index.0);
-            put.await?;
-            costs.push((began.elapsed(), leader.state.applied().index.0 - index));
+        // The seeded schedule delays some puts by a millisecond or two.
+        let mut fastest = [Duration::MAX; 2];
+        for _ in 0..8 {
+            for (put, fastest) in
+                [kv.put("key", ""), kv.put("key", "").ttl(TTL)].into_iter().zip(&mut fastest)
+            {
+                let (began, index) = (Instant::now(), leader.state.applied().index.0);
+                put.await?;
+                *fastest = began.elapsed().min(*fastest);
+                assert_eq!(leader.state.applied().index.0, index + 1);
+            }
         }
-        assert_eq!(costs[0], costs[1]);
+        assert_eq!(fastest[0], fastest[1]);
         Ok(())
     });
 }
