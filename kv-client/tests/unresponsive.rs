@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use kv_client::{Client, Consistency, Effect, ErrorKind, Result, WatchEvent, prefix};
+use kv_types::{Limit, LimitChange, Resource, Subject};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
@@ -118,15 +119,21 @@ fn refusal_stays_definite_after_an_unnoticed_change_of_leader() {
         kv_testbed::run_on(3, async |cluster| {
             let (leader, kv) = (cluster.leader().await, cluster.client());
             kv.put("key", "1").await?;
+            let limit = Limit {
+                subject: Subject::Prefix("full/".into()),
+                resource: Resource::Keys,
+                max: 0,
+            };
+            cluster.client().change_limits(LimitChange::Set(vec![limit])).await?;
             kv.cluster().status().await?;
             cluster.client().cluster().transfer_leadership(Some(leader % 3 + 1)).await?;
             cluster.leader().await;
             (1..=3).for_each(|id| cluster.disk(id).set_sync_time(Duration::from_millis(200)));
             cluster.network().throttle(&[leader], &[leader % 3 + 1], 100_000);
             let began = Instant::now();
-            let written = kv.put("key", "x".repeat(seconds * 100_000)).lease_id(77).await;
-            let error = written.expect_err("there is no such lease");
-            assert_eq!((error.kind(), error.effect()), (ErrorKind::LeaseNotFound, Effect::None));
+            let written = kv.put("full/key", "x".repeat(seconds * 100_000)).await;
+            let error = written.expect_err("the prefix is full");
+            assert_eq!((error.kind(), error.effect()), (ErrorKind::LimitExceeded, Effect::None));
             assert_eq!(began.elapsed().as_secs(), seconds as u64, "the time of the forwarding");
             Ok(())
         });
@@ -140,9 +147,23 @@ fn refusal_waits_only_briefly_for_a_frozen_former_leader() {
         kv.put("key", "1").await?;
         kv.cluster().status().await?;
         let (_pause, began) = (cluster.process(leader).pause(None), Instant::now());
-        let error = kv.put("key", "2").lease_id(77).await.expect_err("there is no such lease");
+        let error = kv.compact(77).await.expect_err("there is no such revision");
         assert_eq!(error.effect(), Effect::Unknown, "{error}");
         assert!(began.elapsed() < Duration::from_secs(3), "after {:?}", began.elapsed());
+        Ok(())
+    });
+}
+
+/// The outcome of the first attempt stays unknown, as it does when a switch demotes the leader.
+#[test]
+fn missing_lease_is_definite_whatever_became_of_an_earlier_attempt() {
+    kv_testbed::run_on(3, async |cluster| {
+        let (leader, kv) = (cluster.leader().await, cluster.client());
+        kv.put("key", "1").await?;
+        kv.cluster().status().await?;
+        let _pause = cluster.process(leader).pause(None);
+        let error = kv.put("key", "2").lease_id(77).await.expect_err("there is no such lease");
+        assert_eq!((error.kind(), error.effect()), (ErrorKind::LeaseNotFound, Effect::None));
         Ok(())
     });
 }

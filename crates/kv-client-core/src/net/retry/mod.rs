@@ -559,6 +559,10 @@ impl<'a> Call<'a> {
                     }
                 });
             }
+            // Only the applier reports this, and the session gives every attempt the same response.
+            Fault::LeaseNotFound { .. } if !self.is_idempotent => {
+                return Err(CallError::Failed(Error::from_wire(&error, Effect::None)));
+            }
             Fault::ChangeRefused { .. } if self.is_idempotent => {
                 let effect = self.unknown.as_ref().map_or(Effect::None, |_reason| Effect::Unknown);
                 let refused = Error::from_wire(&error, Effect::None);

@@ -111,7 +111,6 @@ const fn is_refusal(error: &Fault) -> bool {
             | Fault::DiskFull { .. }
             | Fault::QuotaExceeded { .. }
             | Fault::LimitExceeded { retry_after_ms: 0, .. }
-            | Fault::LeaseNotFound { .. }
             | Fault::Denied { .. }
     )
 }
