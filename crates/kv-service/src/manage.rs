@@ -85,7 +85,12 @@ impl Service {
     ) -> Outcome<TakeoverResponse> {
         // Together, these amount to the role `root`.
         for need in [Need::Admin, Need::Operate, Need::Read(Keys::ALL), Need::Write(Keys::ALL)] {
-            self.authorize(ctx, Operation::Admin, "takeover", need)?;
+            self.authorize(ctx, Operation::Admin, "takeover", need).map_err(|mut fault| {
+                if let Fault::Denied { advice, .. } = &mut fault {
+                    "use a user with the role `root`, or a node's admin socket".clone_into(advice);
+                }
+                fault
+            })?;
         }
         let record = match &request {
             TakeoverRequest::Start { source, voters } => Some(

@@ -150,7 +150,12 @@ impl NodeView {
     /// Returns the values from which the cluster's incarnation counts.
     #[must_use]
     pub fn counter_floors(&self) -> CounterFloors {
-        self.state.counter_floors()
+        let mut floors = self.state.counter_floors();
+        // A takeover keeps the cluster id, and the lost nodes may have had a longer log. It has raised the term itself.
+        if self.local.hello.generation > 0 {
+            floors.index = self.state.backups().incarnation.map_or(0, |it| it.base);
+        }
+        floors
     }
 
     /// Subscribes to changes of the [`role`](Self::role).

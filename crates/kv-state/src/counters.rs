@@ -5,6 +5,8 @@
 //! missing, and a snapshot predates it. The floors therefore come from the base of the incarnation, which is the time in
 //! microseconds. It is replicated, so all members agree, and release 0.5.0 has already recorded it.
 
+use std::time::Duration;
+
 use kv_types::{Incarnation, IncarnationOrigin};
 use raft_core::Term;
 
@@ -12,7 +14,6 @@ use raft_core::Term;
 const TERM_MIN: u64 = 1_000_000_000;
 /// The floor if the clock was far ahead. A new node ignores terms above 2³², so this leaves room for elections.
 const TERM_MAX: u64 = 4_000_000_000;
-const MICROS_PER_SECOND: u64 = 1_000_000;
 
 /// The values from which an incarnation counts. They are 0 unless it began with an import or a restore.
 #[non_exhaustive]
@@ -28,19 +29,23 @@ impl CounterFloors {
     pub(crate) fn of(incarnation: &Incarnation) -> Self {
         match incarnation.origin {
             IncarnationOrigin::Import | IncarnationOrigin::Restore => Self {
-                term: Term((incarnation.base / MICROS_PER_SECOND).clamp(TERM_MIN, TERM_MAX)),
+                term: Self::term_at(Duration::from_micros(incarnation.base)),
                 index: incarnation.base,
             },
-            // A recovery draws a new cluster id.
+            // A recovery draws a new cluster id, unless it is a takeover, which only the node can tell.
             IncarnationOrigin::Recovery | IncarnationOrigin::Bootstrap => Self::default(),
         }
+    }
+
+    /// Returns the floor of the term for a time since the Unix epoch.
+    #[must_use]
+    pub fn term_at(time: Duration) -> Term {
+        Term(time.as_secs().clamp(TERM_MIN, TERM_MAX))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use kv_types::IncarnationId;
 
     use super::*;

@@ -270,15 +270,21 @@ impl<'a> Cluster<'a> {
             || self.unfenced_leader().is_some()
     }
 
-    /// Returns a node that goes on leading although there has been a takeover. A leader that is merely deposed is few terms behind.
+    /// Returns a node that goes on leading although there has been a takeover. A leader that is merely deposed is few terms behind,
+    /// and shares voters with its successor.
     #[must_use]
     pub fn unfenced_leader(&self) -> Option<u64> {
         let leaders = || self.statuses().filter(|it| it.role == Role::Leader);
         let latest = leaders().max_by_key(|it| it.term)?;
         let is_apart = |id| !latest.peers.iter().any(|it| it.id == id && it.connected);
-        leaders()
-            .find(|it| latest.term - it.term >= TERM_MARGIN / 2 && is_apart(it.id))
-            .map(|it| it.id)
+        let votes =
+            |status: &NodeStatus, id| status.members.iter().any(|it| it.id == id && it.voter);
+        let is_foreign = |other: &NodeStatus| {
+            latest.term - other.term >= TERM_MARGIN / 2
+                || votes(other, other.id)
+                    && !other.members.iter().any(|it| it.voter && votes(latest, it.id))
+        };
+        leaders().find(|it| is_foreign(it) && is_apart(it.id)).map(|it| it.id)
     }
 
     /// Groups the nodes by applied index, then by state hash. Hashes are comparable only at the same index.

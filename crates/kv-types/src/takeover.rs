@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Growing, Response};
 
-/// The terms that a takeover skips, for the elections that the lost nodes may hold unknown to the survivors.
+/// The terms that a takeover skips at least, for the elections that the lost nodes may hold unknown to the survivors.
 pub const TERM_MARGIN: u64 = 10_000;
 
 /// The argument of [`ManageRequest::Takeover`](crate::ManageRequest::Takeover).

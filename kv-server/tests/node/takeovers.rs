@@ -99,9 +99,10 @@ fn standbys_take_over_and_the_old_site_returns() {
             (kv.put("lost", "2").await.unwrap().revision, cluster.parts(1).consensus.role().term);
         kill(cluster, &FIRST);
 
-        assert_eq!(
-            try_take_over(&secured.client("ci"), &[]).await.unwrap_err().kind(),
-            ErrorKind::Denied
+        let denial = try_take_over(&secured.client("ci"), &[]).await.unwrap_err();
+        assert!(
+            denial.kind() == ErrorKind::Denied && denial.hint().contains("`root`"),
+            "{denial:?}"
         );
         let began = Instant::now();
         cluster.supervise(try_take_over(&secured.client("alice"), &[])).await.unwrap();
@@ -352,13 +353,24 @@ fn abandoned_takeover_does_not_stop_a_cluster_that_has_resumed() {
     });
 }
 
+// MongoDB's manual on forced reconfigurations: both sides of a partition may be forced.
 #[test]
 fn later_of_two_isolated_takeovers_prevails() {
     run(async |cluster, _kv| {
         kill(cluster, &FIRST);
         cluster.partition(&[6]);
         take_over(cluster, 6, &[]).await.put("key", "earlier").await.unwrap();
+        for _election in 0..3 {
+            cluster.kill(6);
+            cluster.restart(6).await;
+            cluster.client_of(6).revision().await.unwrap();
+        }
+        sleep(MINUTE).await;
         let kv = take_over(cluster, 4, &[]).await;
+        let [earlier, later] = [6, 4].map(|id| cluster.parts(id).consensus.role().term);
+        assert!(earlier < later, "the term falls from {earlier:?} to {later:?}");
+        let status = cluster.client().cluster().status().await.unwrap();
+        assert_eq!(status.rules().unfenced_leader(), Some(6));
         restart(cluster, &FIRST).await;
         assert_eq!(readmit(cluster, &kv, &[1, 2, 3, 6]).await, ["key=earlier"]);
     });

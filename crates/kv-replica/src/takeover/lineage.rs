@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use kv_state::CounterFloors;
 use kv_types::takeover::TERM_MARGIN;
 use raft_core::{LogPos, Term};
 use serde::{Deserialize, Serialize};
@@ -38,7 +39,8 @@ impl Fork {
         let term = survivors.iter().map(|it| it.term).fold(parent.term(), Term::max);
         Self {
             generation: second * GENERATIONS_PER_SECOND + source.id.get() % GENERATIONS_PER_SECOND,
-            term: Term(term.0 + TERM_MARGIN),
+            // Only the clock orders two takeovers that know nothing of each other.
+            term: Term(term.0 + TERM_MARGIN).max(CounterFloors::term_at(now)),
             last: source.last(),
             revision: source.data.revision,
             committed_revision: source.data.revision,
@@ -97,4 +99,12 @@ pub struct Notice {
     pub lineage: Lineage,
     /// Whether it has elected a leader.
     pub(super) is_established: bool,
+}
+
+impl Notice {
+    /// Returns whether it tells of a successful takeover that `other` has missed.
+    #[must_use]
+    pub fn is_news_to(&self, other: &Self) -> bool {
+        self.is_established && !other.lineage.includes(self.lineage.generation())
+    }
 }
