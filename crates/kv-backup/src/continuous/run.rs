@@ -7,9 +7,10 @@ use kv_types::BackupReport;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
+use super::catalog::Catalog;
 use super::destination::Destination;
 use super::index::Index;
-use super::recorder::{HEARTBEAT, RecordOptions, Recorder, Stop};
+use super::recorder::{HEARTBEAT, RecordOptions, Recorder, Stop, recovered_incarnation};
 use crate::error::BackupError;
 use crate::slot::Slot;
 
@@ -118,7 +119,10 @@ impl Runner {
             let pause = async {
                 match &stalled {
                     Some((delay, _failure)) => sleep(*delay).await,
-                    None => self.stand_by().await,
+                    None => tokio::select! {
+                        () = self.stand_by() => {}
+                        () = self.missed_takeover() => {}
+                    },
                 }
             };
             tokio::select! {
@@ -179,6 +183,28 @@ impl Runner {
         recorder.last_round().await?;
         self.destination.note(&format!("stopped at revision {}", recorder.position().0));
         Ok(())
+    }
+
+    /// Completes if the destination lacks the cluster's latest takeover. Its writer may be at the old site, and never stop.
+    async fn missed_takeover(&self) {
+        let saved_incarnation = async || -> Result<_, BackupError> {
+            let catalog = Catalog::read(&self.destination).await?;
+            Ok(catalog.newest_intact(&self.destination).await?.and_then(|it| it.header.incarnation))
+        };
+        let mut followed = None;
+        loop {
+            sleep(HEARTBEAT).await;
+            // Each request to a bucket is paid for, so it is read only once for each takeover.
+            if let Ok(Some(id)) = recovered_incarnation(&self.kv).await
+                && followed != Some(id)
+                && let Ok(saved) = saved_incarnation().await
+            {
+                if saved != Some(id) {
+                    return;
+                }
+                followed = saved;
+            }
+        }
     }
 
     /// Waits until the index stops advancing.

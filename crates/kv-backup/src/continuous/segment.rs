@@ -77,6 +77,9 @@ pub(super) struct Header {
     /// The incarnation of the cluster, if the writer could know it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) incarnation: Option<IncarnationId>,
+    /// Whether a recovery has started that incarnation. Releases before 0.7.0 do not record it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_recovered: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) encryption: Option<Encryption>,
 }

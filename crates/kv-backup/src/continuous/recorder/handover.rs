@@ -1,6 +1,7 @@
 //! Continues a backup into the incarnation that has replaced its cluster.
 
-use kv_types::{Incarnation, IncarnationOrigin};
+use kv_client_core::Client;
+use kv_types::{Incarnation, IncarnationId, IncarnationOrigin};
 
 use super::{Observation, Recorder, Stop};
 use crate::error::BackupError;
@@ -13,14 +14,19 @@ pub(super) struct Handover {
     pub(super) incarnation: Incarnation,
 }
 
+/// Returns the cluster's incarnation if a recovery or a takeover has started it.
+pub(in crate::continuous) async fn recovered_incarnation(
+    kv: &Client,
+) -> Result<Option<IncarnationId>, BackupError> {
+    let incarnation = kv.backups().await.map_err(BackupError::Read)?.and_then(|it| it.incarnation);
+    Ok(incarnation.filter(|it| it.origin == IncarnationOrigin::Recovery).map(|it| it.id))
+}
+
 impl Recorder<'_> {
     /// Fails after a takeover, so that the next attempt hands over. The held history would hide the jump of the revisions.
     pub(super) async fn check_no_takeover(&self) -> Result<(), BackupError> {
-        match self.kv.backups().await.map_err(BackupError::Read)?.and_then(|it| it.incarnation) {
-            Some(it)
-                if it.origin == IncarnationOrigin::Recovery
-                    && Some(it.id) != self.tail.incarnation =>
-            {
+        match recovered_incarnation(self.kv).await? {
+            Some(id) if Some(id) != self.tail.incarnation => {
                 Err(BackupError::refused("there has been a takeover", "run the command again"))
             }
             Some(_) | None => Ok(()),
@@ -50,6 +56,7 @@ impl Recorder<'_> {
         });
         (self.tail.cluster_id, self.tail.incarnation, self.is_linked) =
             (cluster_id, Some(id), false);
+        self.tail.is_recovered = is_recovery;
         Ok(())
     }
 

@@ -25,6 +25,7 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, timeout};
 
 use self::handover::Handover;
+pub(super) use self::handover::recovered_incarnation;
 use self::upkeep::{Merging, Task, Upkeep};
 use super::ages::{Ages, read_cluster_time};
 use super::clocks::{Clocks, SKEW_MAX_MS};

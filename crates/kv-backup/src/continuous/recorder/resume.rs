@@ -157,8 +157,8 @@ impl<'a> Recorder<'a> {
                     .is_none_or(|it| it.origin == IncarnationOrigin::Import || it.base <= saved),
             };
         // Of all recoveries, only a takeover keeps the cluster id, and the operator has confirmed that it replaces its parent.
-        let is_takeover = is_same_cluster
-            && incarnation.is_some_and(|it| it.origin == IncarnationOrigin::Recovery);
+        let is_recovered = incarnation.is_some_and(|it| it.origin == IncarnationOrigin::Recovery);
+        let is_takeover = is_same_cluster && is_recovered;
         let is_wanted = is_takeover || incarnation.is_some() && self.options.incarnation == id;
         // Only a later incarnation can follow, since revisions must not repeat within a backup.
         let successor =
@@ -188,6 +188,15 @@ impl<'a> Recorder<'a> {
         } else if !is_same_cluster {
             let what = format!("is a backup of cluster {theirs}, but this is cluster {cluster_id}");
             return Err(refusal(self.destination, &what));
+        } else if self.tail.is_recovered && !is_same_incarnation {
+            // Not final, since the node will rejoin, and nobody would start its backup again.
+            return Err(Stop::Failed(BackupError::refused(
+                format!(
+                    "this node has missed a takeover that {} has followed",
+                    self.destination.name()
+                ),
+                "bring the old site back, as docs/operate/sites.md describes",
+            )));
         } else if current < saved {
             format!("has revision {saved}, but the cluster is only at revision {current}")
         } else if !is_same_incarnation {
@@ -197,7 +206,7 @@ impl<'a> Recorder<'a> {
         {
             format!("has another history: revision {} differs", expected.revision)
         } else {
-            self.tail.incarnation = id;
+            (self.tail.incarnation, self.tail.is_recovered) = (id, is_recovered);
             return Ok(());
         };
         if first.items.is_empty() {
