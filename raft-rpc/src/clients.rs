@@ -288,8 +288,10 @@ impl AnyNode {
         timeout_ms: u32,
     ) -> Result<Option<Outcome<ManageResponse>>, RpcError> {
         match &self.client {
-            Client::Typed(client) => client.manage(context, request, timeout_ms).await.map(Some),
-            Client::Released(_) => Ok(None),
+            Client::Typed(client) if self.version >= request.first_version() => {
+                client.manage(context, request, timeout_ms).await.map(Some)
+            }
+            Client::Typed(_) | Client::Released(_) => Ok(None),
         }
     }
 }

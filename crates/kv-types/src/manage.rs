@@ -4,7 +4,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Growing, Limit, LimitChange, LimitUse, Resource};
+use crate::{
+    Growing, Limit, LimitChange, LimitUse, Resource, TAKEOVER_VERSION, TTL_VERSION, TYPED_VERSION,
+};
 
 /// A request to any node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -33,6 +35,22 @@ pub enum ManageRequest {
     },
     /// A step of a takeover. Needs protocol version 12.
     Takeover(crate::takeover::TakeoverRequest),
+}
+
+impl ManageRequest {
+    /// Returns the protocol version that introduced it.
+    #[must_use]
+    pub const fn first_version(&self) -> u16 {
+        match self {
+            Self::Limits
+            | Self::LimitUsage
+            | Self::ChangeLimits(_)
+            | Self::Survey(_)
+            | Self::Disconnect { .. } => TYPED_VERSION,
+            Self::CreatedLeases { .. } => TTL_VERSION,
+            Self::Takeover(_) => TAKEOVER_VERSION,
+        }
+    }
 }
 
 /// The response to a [`ManageRequest`].

@@ -2,9 +2,7 @@
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
-use kv_types::{
-    Consistency, Fault, ManageRequest, ManageResponse, Request, Response, Since as _, TYPED_VERSION,
-};
+use kv_types::{Consistency, Fault, ManageRequest, ManageResponse, Request, Response, Since as _};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -123,15 +121,7 @@ impl Retried for ManageRequest {
     }
 
     fn version(&self) -> u16 {
-        match self {
-            Self::Limits
-            | Self::LimitUsage
-            | Self::ChangeLimits(_)
-            | Self::Survey(_)
-            | Self::Disconnect { .. } => TYPED_VERSION,
-            Self::CreatedLeases { .. } => kv_types::TTL_VERSION,
-            Self::Takeover(_) => kv_types::TAKEOVER_VERSION,
-        }
+        self.first_version()
     }
 
     async fn attempt(
