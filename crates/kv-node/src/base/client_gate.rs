@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// The state of a superseded node, as a phrase that follows "is".
-pub(crate) const SUPERSEDED: &str = "superseded by a takeover, and keeps its data until `kvctl members rejoin`; `kvctl members lost-writes` lists what only it has";
+pub(crate) const SUPERSEDED: &str = "superseded by a takeover, and keeps its data until `kvctl members rejoin`; on a node of the cluster, `kvctl members lost-writes` lists what only it has";
 
 /// Decides whether a node accepts clients. While it is closed, the node takes part in consensus, but is not ready.
 #[derive(Debug)]

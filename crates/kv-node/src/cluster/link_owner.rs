@@ -109,6 +109,13 @@ impl LinkOwner for Owner {
         {
             self.cluster.record_generation(peer, known.candidates(), expected);
         }
+        // This node was not wiped, so a later generation may have given its id to another.
+        if matches!(refusal, Refusal::Storage { .. })
+            && cluster.storage_id(self.cluster.local.id).is_some()
+            && let Some(known) = cluster.peer(peer)
+        {
+            self.cluster.request_notice(peer, known.candidates());
+        }
         if refusal == Refusal::COPY && is_member {
             let reason = format!(
                 "another process runs as node {node}, with a copy of this data directory: both would vote. Let one of them \

@@ -152,10 +152,15 @@ impl ClusterHandle {
     /// Records that the `peer` at `addresses` belongs to `generation`, if that is news.
     pub(crate) fn record_generation(&self, peer: NodeId, addresses: Vec<String>, generation: u64) {
         if !self.local.takeovers.lineage.includes(generation) {
-            self.foreign.send_if_modified(|all| {
-                all.len() < MEMBERS_MAX && all.insert(peer, addresses).is_none()
-            });
+            self.request_notice(peer, addresses);
         }
+    }
+
+    /// Has `peer` asked for its generation.
+    pub(crate) fn request_notice(&self, peer: NodeId, addresses: Vec<String>) {
+        self.foreign.send_if_modified(|all| {
+            all.len() < MEMBERS_MAX && all.insert(peer, addresses).is_none()
+        });
     }
 
     /// Returns the feature levels that this node supports, and the one in force.

@@ -310,6 +310,17 @@ impl Discovery {
         views: &[(&Response, &View)],
         responses: &[Response],
     ) -> Step {
+        // The old site's leader would admit this node under an id that the cluster does not know.
+        let has_missed_takeover = |leader: &View| {
+            leader.is_authoritative
+                && views.iter().any(|(_, other)| other.takeovers.is_news_to(&leader.takeovers))
+        };
+        if let Some((leader, _)) = views.iter().find(|(_, view)| has_missed_takeover(view)) {
+            return Step::Wait(format!(
+                "waiting until the peers agree on the cluster: the leader at {} has missed a takeover",
+                leader.url
+            ));
+        }
         let reserved = views.iter().find_map(|(_, view)| {
             let mut nodes = view.membership.nodes().iter();
             let (id, _) = nodes.find(|(_, info)| info.storage_id == Some(self.storage_id))?;

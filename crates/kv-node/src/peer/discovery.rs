@@ -5,7 +5,7 @@ use std::io;
 use kv_net::Io;
 use kv_telemetry::audit::ResponseRecord;
 use kv_types::AdminRequest;
-use raft_core::{NodeId, Term};
+use raft_core::{Membership, NodeId, Term};
 use raft_rpc::Refusal;
 use tokio::{
     sync::oneshot,
@@ -80,14 +80,19 @@ impl PeerPort {
                 || cluster.storage_id(*id).is_some()
                 || self.pins.known(*id).is_some()
         };
+        // A superseded node has applied changes that the cluster may never have committed.
+        let (committed, membership_at) = match self.local.client_gate.is_superseded() {
+            true => (Membership::unknown(), 0),
+            false => ((**membership).clone(), at.0),
+        };
         // The role is only published when it changes, so it lacks the term that the node started in.
         let term = self.consensus.role().term.max(self.monitor.last_term());
         View {
             cluster_id: self.local.hello.cluster.map_or(0, |it| it.0),
             leader: self.consensus.role().leader,
             is_authoritative: self.consensus.is_leader() && cluster.is_settled(),
-            membership: (**membership).clone(),
-            membership_at: at.0,
+            membership: committed,
+            membership_at,
             started: membership.nodes().keys().copied().filter(has_run).collect(),
             running: membership.nodes().keys().copied().filter(|id| self.is_running(*id)).collect(),
             admits_standbys: true,

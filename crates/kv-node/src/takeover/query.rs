@@ -188,19 +188,14 @@ impl Takeovers {
         let mut io =
             self.connector.connect_to(&address, Some(node)).await.map_err(|it| it.to_string())?;
         let (theirs, _version) = handshake::dial(&mut io, &ours).await.map_err(|error| {
-            if let HandshakeError::Refused(Refused {
-                refusal: Refusal::Generation { .. }, ..
-            }) = error
-            {
-                "its release knows no takeover, so it may still serve clients: upgrade it"
-                    .to_owned()
-            } else if let HandshakeError::Refused(Refused {
-                refusal: Refusal::Storage { .. },
-                ..
-            }) = error
-            {
+            let HandshakeError::Refused(Refused { refusal, .. }) = &error else {
+                return error.to_string();
+            };
+            if let Refusal::Generation { .. } = refusal {
+                "its release knows no takeover, so it may still serve clients: upgrade it".to_owned()
+            } else if let Refusal::Storage { .. } | Refusal::Removed { .. } = refusal {
                 format!(
-                    "it knows another node {}: leave this one out of the endpoints",
+                    "it does not accept this node {} as a member: leave this one out of the endpoints",
                     self.local.id
                 )
             } else {
