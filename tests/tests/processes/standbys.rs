@@ -1,15 +1,19 @@
 //! Named nodes that join without a vote, and take over.
 
+use std::process::Stdio;
+
 use raft_core::NodeId;
 use serde_json::Value;
 use tests::{
     cluster::{Cluster, N1, N2, N3, N4},
-    process::wait_for,
+    process::{Process, wait_for},
     programs,
     releases::V0_6_0,
 };
 
 use crate::{
+    backup::{assert_contains, shell},
+    continuous_backup::{wait_for_log, wait_for_revision},
     monitoring::fetch,
     named_members::{assert_has_data, named},
 };
@@ -25,6 +29,40 @@ fn is_standby(cluster: &Cluster, id: NodeId) -> bool {
 /// With `etcd.strict`, the list of members shows a pending promotion.
 fn list_standby(cluster: &mut Cluster, id: NodeId) {
     cluster.set_extra_arguments(&["--etcd-strict", "--standbys", &Cluster::name(id)]);
+}
+
+/// Returns the voter 1 and its standby 2, which hold the key `k`.
+async fn voter_and_standby() -> Cluster {
+    let mut cluster = named(2).await;
+    list_standby(&mut cluster, N2);
+    [N1, N2].into_iter().for_each(|id| cluster.start(id));
+    cluster.wait_for_success(N1, "put k v");
+    assert!(is_standby(&cluster, N2));
+    cluster
+}
+
+/// Moves both nodes of `voter_and_standby`, so that each runs without the other's address.
+fn separate(cluster: &mut Cluster) {
+    cluster.kill_all();
+    cluster.move_to(N2, 7);
+    cluster.start(N2);
+    cluster.move_to(N1, 6);
+    cluster.set_listed(1);
+    cluster.set_extra_arguments(&[]);
+    cluster.start(N1);
+}
+
+/// Starts a backup to `dest` through a node's admin socket, like the service on its machine.
+fn start_backup(cluster: &Cluster, id: NodeId) -> Process {
+    let socket = format!("unix:{}/admin.sock", cluster.directory(id).display());
+    let destination = cluster.root().join("dest").display().to_string();
+    let arguments = ["--endpoints", &socket, "backup", "run", &destination].map(str::to_owned);
+    let log = tempfile::NamedTempFile::new_in(cluster.root()).unwrap().keep().unwrap().1;
+    Process::start(&cluster.programs().kvctl, &arguments, &log, Stdio::null())
+}
+
+fn errors(cluster: &Cluster, id: NodeId, line: &str) -> String {
+    String::from_utf8(cluster.kvctl_at(id, line).stderr).unwrap()
 }
 
 #[tokio::test]
@@ -56,6 +94,7 @@ async fn standby_joins_once_the_leader_is_upgraded_from_0_6_0() {
     cluster.start(N1);
     cluster.wait_for_success(N1, "put k v");
     cluster.set_programs(&current);
+    assert_contains(&errors(&cluster, N1, "members takeover"), "0.6.0, which cannot do this");
     cluster.set_listed(2);
     list_standby(&mut cluster, N2);
     cluster.start(N2);
@@ -109,11 +148,7 @@ async fn old_voter_is_superseded_by_a_listed_node_that_has_replaced_the_survivor
 
 #[tokio::test]
 async fn takeover_by_a_removed_node_does_not_stop_the_cluster() {
-    let mut cluster = named(2).await;
-    list_standby(&mut cluster, N2);
-    [N1, N2].into_iter().for_each(|id| cluster.start(id));
-    cluster.wait_for_success(N1, "put k v");
-    assert!(is_standby(&cluster, N2));
+    let mut cluster = voter_and_standby().await;
     cluster.kill(N2);
     cluster.wait_for_success(N1, "members remove 2 --yes");
     cluster.kill(N1);
@@ -125,4 +160,73 @@ async fn takeover_by_a_removed_node_does_not_stop_the_cluster() {
     for _ in 0..20 {
         cluster.wait_for_success(N1, "put k v");
     }
+    assert_contains(&errors(&cluster, N2, "members lost-writes"), "leave this one out");
+
+    cluster.set_listed(3);
+    cluster.start(N3);
+    cluster.wait_for_log(N3, "has missed a takeover");
+    cluster.kill(N2);
+    assert_has_data(&cluster, N3);
+}
+
+#[tokio::test]
+async fn old_voter_is_superseded_although_the_cluster_has_reused_its_id() {
+    let mut cluster = voter_and_standby().await;
+    cluster.kill(N2);
+    cluster.set_listed(3);
+    cluster.start(N3);
+    assert_has_data(&cluster, N3);
+    cluster.wait_for_success(N3, "members switch 3 --yes");
+    cluster.kill_all();
+    cluster.start(N2);
+    cluster.wait_for_success(N2, "members takeover 2 --yes");
+    cluster.set_listed(4);
+    cluster.start(N4);
+    assert_has_data(&cluster, N4);
+    cluster.set_listed(3);
+    cluster.start(N3);
+    cluster.wait_for_log(N3, "superseded by a takeover");
+}
+
+#[tokio::test]
+async fn raft_index_of_etcd_rises_at_a_takeover() {
+    let index = |cluster: &Cluster, id| -> u64 {
+        let response = cluster.http(id, "/v3/maintenance/status", "{}");
+        let (_, rest) = response.split_once(r#""raftIndex":""#).expect(&response);
+        rest.split_once('"').unwrap().0.parse().unwrap()
+    };
+    let mut cluster = voter_and_standby().await;
+    cluster.kill(N2);
+    shell(&cluster, "for n in {1..20}; do kvctl put lost $n; done", 0);
+    let before = index(&cluster, N1);
+    cluster.kill(N1);
+    cluster.start(N2);
+    cluster.wait_for_success(N2, "members takeover 2 --yes");
+    assert!(index(&cluster, N2) > before);
+}
+
+#[tokio::test]
+async fn backup_follows_a_takeover_although_the_old_site_still_writes_to_it() {
+    let mut cluster = voter_and_standby().await;
+    let mut second = start_backup(&cluster, N2);
+    wait_for_log(&mut second, "saved a snapshot");
+    second.freeze();
+    let mut first = start_backup(&cluster, N1);
+    wait_for_log(&mut first, "backing up to");
+    cluster.wait_for_success(N1, "put k v");
+    wait_for_revision(&cluster, 3);
+    second.thaw();
+    wait_for_log(&mut second, "standing by");
+
+    separate(&mut cluster);
+    cluster.wait_for_success(N2, "members takeover 2 --yes");
+    wait_for_revision(&cluster, cluster.client_of(N2).await.revision().await.unwrap());
+
+    // The service of the old site has to outlast its node's return.
+    first.kill();
+    let mut first = start_backup(&cluster, N1);
+    wait_for("two attempts", || {
+        assert_eq!(first.ended(), None, "{}", first.log());
+        (first.log().matches("has missed a takeover").count() >= 2).then_some(())
+    });
 }
