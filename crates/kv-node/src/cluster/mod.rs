@@ -156,7 +156,7 @@ impl ClusterHandle {
         }
     }
 
-    /// Has `peer` asked for its generation.
+    /// Queues a request for the generation of `peer`.
     pub(crate) fn request_notice(&self, peer: NodeId, addresses: Vec<String>) {
         self.foreign.send_if_modified(|all| {
             all.len() < MEMBERS_MAX && all.insert(peer, addresses).is_none()

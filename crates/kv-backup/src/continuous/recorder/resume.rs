@@ -189,7 +189,7 @@ impl<'a> Recorder<'a> {
             let what = format!("is a backup of cluster {theirs}, but this is cluster {cluster_id}");
             return Err(refusal(self.destination, &what));
         } else if self.tail.is_recovered && !is_same_incarnation {
-            // Not final, since the node will rejoin, and nobody would start its backup again.
+            // Retried, since the node will rejoin, and the service is not restarted after a refusal.
             return Err(Stop::Failed(BackupError::refused(
                 format!(
                     "this node has missed a takeover that {} has followed",
