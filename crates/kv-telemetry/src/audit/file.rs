@@ -12,10 +12,10 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
-    thread,
 };
 
 use crossbeam_channel::{Receiver, Sender};
+use kv_runtime::thread;
 
 use crate::metrics::Counter;
 
@@ -58,7 +58,7 @@ impl AuditFile {
             queued_bytes: Arc::clone(&queued_bytes),
             dropped: Arc::clone(&dropped),
         };
-        thread::Builder::new().name("kv-audit".to_owned()).spawn(move || writer.run(&receiver))?;
+        thread::spawn("kv-audit", move || writer.run(&receiver))?;
         Ok(Self { path, lines, queued_bytes, dropped, last_index })
     }
 
@@ -86,7 +86,7 @@ impl Writer {
         // The reader of a pipe waits for this end to open. A failure is reported with the first record.
         drop(self.reopen());
         let (mut is_failing, mut is_torn) = (false, false);
-        while let Ok(first) = lines.recv() {
+        while let Ok(first) = thread::recv(lines) {
             let text: String =
                 std::iter::once(first).chain(lines.try_iter().take(LINES_MAX)).collect();
             let mut rest = text.as_bytes();

@@ -11,10 +11,6 @@
 //!
 //! Recording at apply makes a record independent of its client, which may disconnect or retry.
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "it writes to a real file, which simulated nodes do not have"
-)]
 mod file;
 mod record;
 
