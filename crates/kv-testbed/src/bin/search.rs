@@ -39,8 +39,10 @@ fn main() -> ExitCode {
     if seeds == 1 {
         println!("{:?}", Plan::draw(from));
     }
-    let (queue, counts) =
-        (Mutex::new(from..from.saturating_add(seeds)), Mutex::new(BTreeMap::<_, u64>::new()));
+    let (queue, counts) = (
+        Mutex::new((0..seeds).map(|it| from.wrapping_add(it))),
+        Mutex::new(BTreeMap::<_, u64>::new()),
+    );
     let (next, failed) = (|| queue.lock().next(), Mutex::new(Vec::new()));
     let work = || {
         while let Some(seed) = next() {
