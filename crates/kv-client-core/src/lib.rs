@@ -162,6 +162,7 @@ pub mod internals {
             clocks::{VoterClocks, node_summary, own_summary},
             cluster::from_statuses,
             health::Contact,
+            takeover::Takeovers,
             upgrade::first_release,
         },
         coordination::lock_kind::{Kind, conflict, native_lock_of, queues},
@@ -173,6 +174,7 @@ pub mod internals {
             keys::value_too_large,
             many::read_together,
             operation::mismatch,
+            ttl::LeaseHistory,
         },
         net::{
             backoff::Backoff,

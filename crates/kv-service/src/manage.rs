@@ -8,6 +8,7 @@ use kv_node::{
     monitor::{limits, survey},
 };
 use kv_state::{
+    Reads,
     access::{Keys, Need},
     command,
     level::{self, Level},
@@ -69,7 +70,8 @@ impl Service {
             ManageRequest::CreatedLeases { after, upto } => {
                 self.authorize(ctx, Operation::Lease, "list_leases", Need::Read(Keys::ALL))?;
                 self.pace_read(ctx, Operation::Lease, timeout).await?;
-                let read = self.read_state(timeout / 2, move |it| it.created_leases(after, upto));
+                let read =
+                    self.read_state(timeout / 2, move |it| Reads(it).created_leases(after, upto));
                 ManageResponse::CreatedLeases(read.await?)
             }
             ManageRequest::Takeover(request) => {

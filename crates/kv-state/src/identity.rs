@@ -306,15 +306,6 @@ impl IdentityFile {
         self.change(|identity| Identity { level: identity.level.max(level), ..identity })
     }
 
-    /// Durably records that the node belongs to another generation of its cluster.
-    ///
-    /// # Errors
-    /// [`SmallFileError`] if the file cannot be written.
-    #[doc(hidden)]
-    pub fn set_generation(&self, generation: u64) -> Result<(), SmallFileError> {
-        self.change(|identity| Identity { generation, ..identity })
-    }
-
     fn change(&self, change: impl FnOnce(Identity) -> Identity) -> Result<(), SmallFileError> {
         let mut identity = self.identity.lock();
         let changed = change(*identity);
@@ -324,6 +315,14 @@ impl IdentityFile {
         }
         Ok(())
     }
+}
+
+/// Durably records that the node belongs to another generation of its cluster. It is not a method, since those are stable.
+///
+/// # Errors
+/// [`SmallFileError`] if the file cannot be written.
+pub fn set_generation(file: &IdentityFile, generation: u64) -> Result<(), SmallFileError> {
+    file.change(|identity| Identity { generation, ..identity })
 }
 
 impl fmt::Display for Identity {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use kv_client::{Client, ErrorKind, prefix};
+use kv_client_core::internals::Takeovers as _;
 use kv_test_client::{FrontEnd, Op, Session};
 use kv_testbed::{Cluster, Links, Setup, client_addr, eventually, peer_addr, until};
 use tokio::time::{Instant, sleep};

@@ -6,7 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
-use kv_client_core::{Client, Effect, Error, ErrorKind, all, internals::mismatch};
+use kv_client_core::{
+    Client, Effect, Error, ErrorKind, all,
+    internals::{LeaseHistory as _, mismatch},
+};
 use kv_types::{Change, KeyRange, Response, WatchRequest};
 use tokio::time::timeout;
 

@@ -9,7 +9,10 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use futures::{Stream, StreamExt as _, stream};
-use kv_client_core::{Client, all, internals::system_time};
+use kv_client_core::{
+    Client, all,
+    internals::{LeaseHistory as _, system_time},
+};
 use kv_types::{IMPORT_MARKER, RESTORE_MARKER, health::Health, unix_ms};
 
 use super::{Head, Record, SavedAccess};

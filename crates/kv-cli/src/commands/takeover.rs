@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures::TryStreamExt as _;
-use kv_client_core::{Client, Members};
+use kv_client_core::{Client, Members, internals::Takeovers as _};
 use kv_jsonl::{Object, exported};
 use kv_types::Change;
 use kv_types::takeover::{DataReport, MemberReport, TakeoverPlan};

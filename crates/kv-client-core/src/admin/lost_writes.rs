@@ -20,19 +20,16 @@ use crate::error::{ErrorKind, Result};
 
 type Items<'a, T> = BoxStream<'a, Result<T>>;
 
-impl Client {
-    /// Returns the changes that the [`superseded`](Self::superseded) `members` have and the cluster lacks, oldest first.
-    #[doc(hidden)]
-    pub fn lost_writes(&self, members: &[MemberReport]) -> BoxStream<'_, Result<Change>> {
-        // The most recent log of a generation has every acknowledged write that the others have.
-        let mut nodes =
-            Vec::from_iter(members.iter().filter_map(|it| Some((it.id, **it.data.as_ref().ok()?))));
-        nodes.sort_by_key(|(_, data)| data.log_end);
-        let latest = BTreeMap::from_iter(nodes.into_iter().map(|it| (it.1.generation, it)));
-        stream::iter(latest.into_values())
-            .flat_map(|(id, data)| Superseded { kv: self, id }.lost_writes(data))
-            .boxed()
-    }
+/// Returns the changes that `members` have and the cluster lacks, oldest first.
+pub(super) fn list<'a>(kv: &'a Client, members: &[MemberReport]) -> Items<'a, Change> {
+    // The most recent log of a generation has every acknowledged write that the others have.
+    let mut nodes =
+        Vec::from_iter(members.iter().filter_map(|it| Some((it.id, **it.data.as_ref().ok()?))));
+    nodes.sort_by_key(|(_, data)| data.log_end);
+    let latest = BTreeMap::from_iter(nodes.into_iter().map(|it| (it.1.generation, it)));
+    stream::iter(latest.into_values())
+        .flat_map(move |(id, data)| Superseded { kv, id }.lost_writes(data))
+        .boxed()
 }
 
 #[derive(Clone, Copy)]

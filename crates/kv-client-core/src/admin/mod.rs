@@ -12,5 +12,5 @@ pub(crate) mod members;
 mod space;
 pub(crate) mod survey;
 mod switch;
-mod takeover;
+pub(crate) mod takeover;
 pub(crate) mod upgrade;

@@ -41,19 +41,6 @@ impl Client {
         Box::pin(self.grant_and_write(operation, &ttls, fence)).await
     }
 
-    /// Returns the TTLs of the leases that the revisions after `after` and up to `upto` have created, even if those have ended.
-    #[doc(hidden)]
-    pub async fn created_leases(&self, mut after: u64, upto: u64) -> Result<BTreeMap<u64, u64>> {
-        let mut ttls_ms = BTreeMap::new();
-        while after < upto && self.has_level(TTL_LEVEL).await? {
-            let response = self.manage(ManageRequest::CreatedLeases { after, upto }).await?;
-            let ManageResponse::CreatedLeases(page) = response else { return Err(unexpected()) };
-            ttls_ms.extend(page.ttls_ms);
-            after = page.upto;
-        }
-        Ok(ttls_ms)
-    }
-
     async fn grant_and_write(
         &self,
         operation: WriteOperation,
@@ -88,5 +75,28 @@ impl Client {
             drop(self.revoke_own_lease(lease).await);
         }
         result
+    }
+}
+
+/// The leases that writes have created, which a backup records.
+pub trait LeaseHistory {
+    /// Returns the TTLs of the leases that the revisions after `after` and up to `upto` have created, even if those have ended.
+    fn created_leases(
+        &self,
+        after: u64,
+        upto: u64,
+    ) -> impl Future<Output = Result<BTreeMap<u64, u64>>> + Send;
+}
+
+impl LeaseHistory for Client {
+    async fn created_leases(&self, mut after: u64, upto: u64) -> Result<BTreeMap<u64, u64>> {
+        let mut ttls_ms = BTreeMap::new();
+        while after < upto && self.has_level(TTL_LEVEL).await? {
+            let response = self.manage(ManageRequest::CreatedLeases { after, upto }).await?;
+            let ManageResponse::CreatedLeases(page) = response else { return Err(unexpected()) };
+            ttls_ms.extend(page.ttls_ms);
+            after = page.upto;
+        }
+        Ok(ttls_ms)
     }
 }

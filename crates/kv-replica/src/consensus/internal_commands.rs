@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_state::{command, level::Level};
+use kv_state::{Reads, command, level::Level};
 use raft_core::{Micros, RoleKind};
 
 use super::{Consensus, history::Pressure};
@@ -49,7 +49,11 @@ impl<W> Consensus<W> {
         let leads = self.role.role == RoleKind::Leader;
         let pressure = self.pressure();
         let oldest = if leads && self.history.is_pending(pressure) {
-            self.history.take_due(pressure, &self.state.stored_ages(), self.wall_clock.unix_ms(now))
+            self.history.take_due(
+                pressure,
+                &Reads(&self.state).stored_ages(),
+                self.wall_clock.unix_ms(now),
+            )
         } else {
             None
         };

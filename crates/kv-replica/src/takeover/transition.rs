@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, io, path::Path, sync::Arc, time::Duration};
 
-use kv_state::identity::{Identity, IdentityFile};
+use kv_state::identity::{Identity, IdentityFile, set_generation};
 use lsm_store::{Executor, vfs::Vfs};
 use raft_core::{
     Attributes, Ballot, Body, Entry, LogPos, Membership, MembershipError, Micros, NodeId,
@@ -163,8 +163,8 @@ impl StoppedNode<'_> {
         remove_entries(&**vfs, dir, [MARKS_FILE, UNCHECKED_FILE]).map_err(failed("clear", dir))?;
         // A replay may have raised its level.
         let identity = Identity::read(&**vfs, dir, config.newest_level)?.unwrap_or(identity);
-        Ok(IdentityFile::new(Arc::clone(vfs), dir, identity, config.newest_level)
-            .set_generation(lineage.generation())?)
+        let file = IdentityFile::new(Arc::clone(vfs), dir, identity, config.newest_level);
+        Ok(set_generation(&file, lineage.generation())?)
     }
 
     fn open(&self) -> Result<Parts<()>, OpenError> {

@@ -86,6 +86,7 @@ pub struct StateReader {
 }
 
 /// The reads of a node, which fail with a [`Fault`]. The methods of [`StateReader`] with the same names are their released forms.
+/// No stable crate exports this type, so new internal reads belong here.
 #[derive(Clone, Copy, Debug)]
 pub struct Reads<'a>(pub &'a StateReader);
 

@@ -86,14 +86,8 @@ impl Reads<'_> {
         let oldest_unix_ms = oldest_unix_ms.unwrap_or_default();
         Ok(Response::Admin(AdminResponse::RevisionAt { revision, oldest_unix_ms }))
     }
-}
 
-impl StateReader {
     /// Lists the leases that the revisions after `after` and up to `upto` have created, as far as the history reaches.
-    ///
-    /// # Errors
-    /// `Storage`.
-    #[doc(hidden)]
     pub fn created_leases(&self, after: u64, upto: u64) -> Result<CreatedLeases, Fault> {
         let failed = |error: lsm_store::Error| self.storage(&error);
         let (view, mut created) = (self.newest().0, CreatedLeases { upto, ttls_ms: Vec::new() });
@@ -116,12 +110,13 @@ impl StateReader {
     }
 
     /// Returns the ages as of the last start or snapshot. Does no I/O.
-    #[doc(hidden)]
     #[must_use]
     pub fn stored_ages(&self) -> Arc<StoredAges> {
         self.stored_ages.load_full()
     }
+}
 
+impl StateReader {
     /// Reads the ages from a state that has just been loaded. A revision whose row is damaged only counts as young.
     pub(crate) fn publish_ages(&self, view: &View, state: &State) {
         let first = state.floor().max(state.clock.ordered_from);

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, future::join_all};
-use kv_client_core::{Client, WatchEvent, prefix};
+use kv_client_core::{Client, WatchEvent, internals::Takeovers as _, prefix};
 use kv_runtime::select;
 use tokio::time::{sleep, timeout};
 
