@@ -33,11 +33,17 @@ struct RealFile {
 
 #[derive(Debug)]
 struct RealLock {
-    /// Closing the file releases the lock.
-    _file: File,
+    file: File,
 }
 
 impl VfsLock for RealLock {}
+
+impl Drop for RealLock {
+    fn drop(&mut self) {
+        // Closing the file is not enough: a child that another thread is spawning shares the lock until its `exec`.
+        drop(self.file.unlock());
+    }
+}
 
 fn shared(file: File) -> Arc<dyn VfsFile> {
     Arc::new(RealFile::new(file))
@@ -112,11 +118,12 @@ impl Vfs for RealVfs {
             Err(TryLockError::WouldBlock) => return Err(io::ErrorKind::WouldBlock.into()),
             Err(TryLockError::Error(error)) => return Err(error),
         }
-        file.set_len(0)?;
-        match file.write_all_at(content, 0) {
+        let lock = RealLock { file };
+        lock.file.set_len(0)?;
+        match lock.file.write_all_at(content, 0) {
             // The content only names the holder, and freeing space on a full disk may need the lock.
             Err(error) if error.kind() != io::ErrorKind::StorageFull => Err(error),
-            Ok(()) | Err(_) => Ok(Box::new(RealLock { _file: file })),
+            Ok(()) | Err(_) => Ok(Box::new(lock)),
         }
     }
 
@@ -311,5 +318,16 @@ mod tests {
         drop(guard);
         let _guard = vfs.lock(&path, b"third").expect("free again");
         assert_eq!(fs::read(&path).expect("content"), b"third", "the current holder");
+    }
+
+    #[test]
+    fn lock_is_released_although_a_child_has_inherited_it() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("LOCK");
+        let file = File::create(&path).expect("created");
+        file.try_lock().expect("free");
+        let _inherited = file.try_clone().expect("duplicated");
+        drop(RealLock { file });
+        RealVfs::new().lock(&path, b"next").expect("free again");
     }
 }
