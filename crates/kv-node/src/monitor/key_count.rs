@@ -1,4 +1,4 @@
-//! [`KeyCount`]: the number of keys, for a metric. The state does not track it, so it takes a scan.
+//! [`KeyCount`]: the number of keys, for a metric. The state does not store it, so it may take a scan.
 
 use std::{sync::Arc, time::Duration};
 

@@ -334,6 +334,8 @@ impl Applier {
         };
         let store = self.store.clone().adopt(staged)?;
         let loaded = LoadedState::from(&store)?;
+        // Views of the old engine remain, and it may have had other keys at the same revision.
+        self.reader.census.lock().reset(self.state.revision.max(loaded.state.revision));
         (self.state, self.sessions, self.leases) = (loaded.state, loaded.sessions, loaded.leases);
         self.lease_events.extend(self.leases.all());
         self.access = loaded.access;

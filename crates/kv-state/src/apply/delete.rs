@@ -203,7 +203,8 @@ impl Applier {
         Ok(write_rows(run, &self.record_deletes(slots, revision, rows))?)
     }
 
-    /// Records events, and updates the limits and the slots for deleted keys. Returns the rows that detach the keys from their leases.
+    /// Records events, and updates the limits, the census and the slots for deleted keys. Returns the rows that detach the keys
+    /// from their leases.
     fn record_deletes(
         &mut self,
         slots: &mut Slots,
@@ -213,6 +214,8 @@ impl Applier {
         for (key, row) in rows {
             self.record_event(revision, key, None, Some(row));
             self.limits.charge(key, Usage::of_write(key, row.value_len, None));
+            // A key that was deleted with its lease, without a lookup, may have been missing.
+            self.reader.census.lock().record(revision, key, row.value_len.map(|_| -1));
             self.leases.move_key(row.header.lease, 0);
             slots.set(key, None);
         }

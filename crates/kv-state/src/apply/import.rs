@@ -91,6 +91,10 @@ impl Applier {
             let before = compare::lazy_row(run, key)?.map(|row| row.without_value());
             let value_len = now.as_ref().map(|now| now.value.len());
             self.limits.charge(key, Usage::of_write(key, len(before.as_ref()), value_len));
+            if now.is_some() != before.is_some() {
+                let added = if now.is_some() { 1 } else { -1 };
+                self.reader.census.lock().record(revision, key, Some(added));
+            }
             let previous_lease = before.map_or(0, |row| row.header.lease);
             let lease = now.as_ref().map_or(0, |now| now.lease);
             if previous_lease != lease {

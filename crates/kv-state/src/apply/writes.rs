@@ -1,6 +1,7 @@
 //! Executes commands on single keys, leases and history within the current run.
 //!
-//! Every write of a key must also update the chunk's [`Slots`], the lease attachments, the usage of limits and the watch events.
+//! Every write of a key must also update the chunk's [`Slots`], the lease attachments, the usage of limits, the census and the
+//! watch events.
 
 use std::iter::once;
 
@@ -300,12 +301,16 @@ impl Applier {
         Ok(())
     }
 
-    /// Encodes a put into `self.row`, audits it and charges it. Returns the rows that change the key's lease attachment.
+    /// Encodes a put of the current revision into `self.row`, and audits, charges and counts it. Returns the rows that change the
+    /// key's lease attachment.
     pub(crate) fn encode_row(&mut self, put: &Put<'_>) -> Vec<MetaRow> {
         let lease = put.header.lease;
         self.auditor.record_put(put.key, lease);
         let change = Usage::of_write(put.key, len(put.before.as_ref()), Some(put.value.len()));
         self.limits.charge(put.key, change);
+        if put.before.is_none() {
+            self.reader.census.lock().record(self.state.revision, put.key, Some(1));
+        }
         put.header.encode_with(put.encoded, &mut self.row);
         let previous_lease = lease_of(put.before.as_ref());
         if previous_lease == lease {

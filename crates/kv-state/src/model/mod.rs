@@ -2,6 +2,7 @@
 
 pub mod access;
 pub(crate) mod backups;
+pub(crate) mod census;
 pub mod lease;
 pub(crate) mod limits;
 pub(crate) mod live_store;

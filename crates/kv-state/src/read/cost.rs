@@ -99,7 +99,7 @@ impl Scan {
         let limit = match (mode, projection) {
             (Mode::Snapshot, Projection::Count) => limit,
             (Mode::Snapshot, _) => limit.into_iter().chain([PAGE_ITEMS_MAX as u64]).min(),
-            // Counts and reverse reads walk the whole range, whatever their limit.
+            // Counts and reverse reads may walk the whole range, whatever their limit.
             (Mode::Ordered, _) => limit.filter(|_| !reverse && projection != Projection::Count),
         };
         let reads_values = projection == Projection::KeyValues;

@@ -2,6 +2,7 @@
 
 mod backlog;
 pub(crate) mod cost;
+mod count;
 pub(crate) mod delete_prefetch;
 pub(crate) mod digest;
 pub(crate) mod event_cache;

@@ -1,6 +1,6 @@
 //! [`StateReader`]: reads of the applied state, from any thread, without waiting for the applier.
 //!
-//! Each read uses one view of the engine, so its revision and data are consistent, and it shares no lock with the applier.
+//! Each read uses one view of the engine, so its revision and data are consistent, and it holds no lock while it reads.
 //! Freshness is up to the caller, which must wait for the required index to be applied *before* it calls.
 
 use std::{
@@ -18,6 +18,7 @@ use kv_types::{
     Backups, Fault, GetRequest, KeyValue, Outcome, Projection, RangeRequest, Response, Threshold,
 };
 use lsm_store::{Error, IterOptions, LazyIter, SequenceNumber, View};
+use parking_lot::Mutex;
 use raft_core::LogIndex;
 
 use crate::{
@@ -30,6 +31,7 @@ use crate::{
     model::{
         access::LiveAccess,
         backups::BackupTable,
+        census::Census,
         live_store::LiveStore,
         partitions::DATA,
         row::{Row, RowHeader, headers_only},
@@ -70,6 +72,7 @@ pub struct StateReader {
     store: LiveStore,
     listings: Listings,
     pub(crate) event_cache: EventCache,
+    pub(crate) census: Arc<Mutex<Census>>,
     access: LiveAccess,
     pub(crate) page_bytes_max: usize,
     page_items_max: usize,
@@ -162,6 +165,7 @@ impl StateReader {
         Self {
             node,
             listings: Listings::default(),
+            census: Arc::new(Mutex::new(Census::new(visible_state(&store.now()).revision))),
             store,
             event_cache,
             access,
@@ -271,6 +275,10 @@ impl StateReader {
         request: RangeOp<'_>,
         deadline: Option<Instant>,
     ) -> Outcome<Response> {
+        if request.projection == Projection::Count {
+            let count = self.count(view, request.range, request.limit, deadline)?;
+            return Ok(Response::Count { revision, count });
+        }
         let limit = request.limit.unwrap_or(u64::MAX);
         let mut iter = self.iter(view, request)?;
         let advance = |iter: &mut LazyIter, first: bool| {
@@ -282,14 +290,6 @@ impl StateReader {
             };
             moved.map_err(|error| self.storage(&error))
         };
-        if request.projection == Projection::Count {
-            let mut count = 0;
-            while count < limit && advance(&mut iter, count == 0)? {
-                count += 1;
-                self.check_deadline(deadline, count)?;
-            }
-            return Ok(Response::Count { revision, count });
-        }
         let (mut items, mut copies) = (Vec::<KeyValue>::new(), CopyArena::default());
         let mut bytes = 0;
         let mut more = false;
@@ -398,8 +398,7 @@ impl StateReader {
     fn iter(&self, view: &View, request: RangeOp<'_>) -> Result<LazyIter, Fault> {
         let (lower, upper) = bounds(request.range);
         let options = match request.projection {
-            Projection::Count => IterOptions::default().heads_only(0),
-            Projection::KeysOnly => headers_only(),
+            Projection::Count | Projection::KeysOnly => headers_only(),
             Projection::KeyValues => IterOptions::default(),
         };
         let iter = view.iter_with(DATA, lower, upper, options);

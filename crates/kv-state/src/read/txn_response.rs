@@ -9,7 +9,8 @@ use std::{ops::RangeInclusive, slice};
 
 use bytes::Bytes;
 use kv_types::{
-    Fault, KeyRange, KeyValue, Nested, OrderedTransaction, Outcome, Response, TransactionResult,
+    Fault, KeyRange, KeyValue, Nested, OrderedTransaction, Outcome, Projection, Response,
+    TransactionResult,
 };
 use lsm_store::{FillCache, View};
 
@@ -293,6 +294,11 @@ impl<'a> Replay<'a> {
                 (&WriteSet::new(self.writes.revision), &self.reader.past(requested)?)
             }
         };
+        // The census does not know the buffered writes.
+        if read.projection == Projection::Count && !writes.has_written() {
+            let count = self.reader.count(view, read.range, read.limit, None)?;
+            return self.size.admit(Response::Count { revision: writes.revision, count });
+        }
         let failed = |error: ApplyError| self.reader.storage(&error);
         if let Some(small) = writes.read(view, read, None).map_err(failed)? {
             return self.size.admit(small);

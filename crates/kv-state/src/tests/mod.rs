@@ -3,6 +3,7 @@
 mod access;
 mod audit;
 mod cost;
+mod count;
 mod damage;
 mod digest;
 mod envelope;
