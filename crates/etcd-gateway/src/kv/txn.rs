@@ -231,15 +231,15 @@ const fn read(range: KeyRange, projection: Projection) -> OrderedOperation {
 }
 
 /// Translates a range request to a read, followed by a count if the read has a limit.
-fn reads(request: &RangeRequest) -> GrpcResult<Vec<OrderedOperation>> {
+fn reads(request: &RangeRequest) -> GrpcResult<impl Iterator<Item = OrderedOperation>> {
     let (order, range) =
         (Order::of(request)?, Keys::new(&request.key, &request.range_end)?.range());
     let (limit, projection) = (order.limit(request), projection(request, order));
     let revision = Some(unsigned(request.revision)).filter(|revision| *revision > 0);
     let read = OrderedRead { range, revision, limit, reverse: false, projection };
-    let count = OrderedRead { limit: None, projection: Projection::Count, ..read.clone() };
-    let reads = [Some(read), limit.map(|_| count)];
-    Ok(reads.into_iter().flatten().map(OrderedOperation::Read).collect())
+    let count =
+        limit.map(|_| OrderedRead { limit: None, projection: Projection::Count, ..read.clone() });
+    Ok([Some(read), count].into_iter().flatten().map(OrderedOperation::Read))
 }
 
 /// Translates the native results of the executed branch to etcd's responses.

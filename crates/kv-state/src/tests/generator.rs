@@ -145,7 +145,7 @@ impl Generator {
                 let past = self.rng.chance(1, 6).then(|| oldest + self.rng.below(revisions));
                 let projections = [Projection::KeyValues, Projection::KeysOnly, Projection::Count];
                 OrderedOperation::Read(OrderedRead {
-                    range: self.range(),
+                    range: if self.rng.chance(1, 3) { only(&key) } else { self.range() },
                     revision: past,
                     limit: self.rng.chance(1, 2).then(|| self.rng.below(4)),
                     reverse: self.rng.chance(1, 2),

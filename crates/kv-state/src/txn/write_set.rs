@@ -232,6 +232,21 @@ impl<'a> WriteSet<'a> {
         if range.is_empty() {
             return Ok(());
         }
+        // A lookup uses the filters of the tables, and opens no iterator. The applier never reads whole values here: its reads
+        // must remain those that `readable.rs` predicts.
+        if values == Values::Whole
+            && let Some(key) = range.single_key()
+        {
+            let row = match self.keys.get(key) {
+                Some(write) => write.now.clone(),
+                None if self.deleted_ranges.contains(key) => None,
+                None => compare::row(before, key)?,
+            };
+            if let Some(row) = row {
+                each(key, &row);
+            }
+            return Ok(());
+        }
         let named = self.keys_in(range);
         let mut named = named.filter_map(|(key, it)| Some((key, it.now.as_ref()?))).peekable();
         let mut written = self.keys_in(range).map(|(key, _write)| key).peekable();
