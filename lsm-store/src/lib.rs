@@ -61,5 +61,5 @@ pub use store::{
     View, WaitMetrics, Wanted, Work,
 };
 #[doc(hidden)]
-pub use store::{VersionSize, VersionSizes};
+pub use store::{VersionSize, VersionSizes, is_in_memory};
 pub use wal::{Durability, MAX_BATCH_BYTES, SequenceNumbers, WalMetrics, WriteBatch};

@@ -1,7 +1,8 @@
 //! [`LongPolls`]: the watch requests of one native connection.
 //!
 //! An idle request is an entry here and one in the node's index, and all share one timer. A new or woken request is *due*: it
-//! responds with events from the cache, or waits. If the cache lacks them, or there is no memory, it *lags*, and a task reads them.
+//! responds with events from the cache or the memtables, or waits. If those lack them, or there is no memory, it *lags*, and a task
+//! reads them.
 //!
 //! Unlike the watch of a [`Subscription`](crate::Subscription), a request ends with its first response. That may be a transient
 //! error, or only its position, so that the client can continue at another node.
@@ -153,7 +154,7 @@ impl LongPolls {
         Poll::Pending
     }
 
-    /// Serves a request from the cache, or lets it wait or lag.
+    /// Serves a request from memory, or lets it wait or lag.
     fn read_cache(&mut self, Due { poll, hold }: Due) -> Option<Finished> {
         let (service, LongPoll { ctx, request, client_after, .. }) = (&self.service, &*poll);
         let polled = service.poll_changes(request, *client_after, &self.inbox);

@@ -1,8 +1,8 @@
 //! [`Subscription`]: the watches of one stream.
 //!
 //! An idle watch is an entry here and one in the node's index. A change of its keys makes it *due*: it then takes its events from
-//! the cache, and waits again. If the cache lacks them, or there is no memory, it *lags*, and a task reads them. Watches of the
-//! same keys that are due together share all of that.
+//! the cache or the memtables, and waits again. If those lack them, or there is no memory, it *lags*, and a task reads them.
+//! Watches of the same keys that are due together share all of that.
 //!
 //! # Invariants
 //! 1. A watch waits in the index, or is in exactly one of the inbox, `due`, `held`, `lagging` and a read.
@@ -20,7 +20,7 @@ use bytes::Bytes;
 use kv_node::read::watchers::{Wakeup, WatchInbox};
 use kv_replica::pipeline::WatchId;
 use kv_runtime::invariant;
-use kv_state::{answer_bytes, response_size::memory_bytes};
+use kv_state::{Reads, answer_bytes, response_size::memory_bytes};
 use kv_types::{Change, Fault, KeyRange, Response, Threshold, WatchRequest};
 use tokio::{
     task::{self, JoinSet, coop::consume_budget},
@@ -349,14 +349,14 @@ impl<T> Subscription<T> {
         self.due.extend(self.held.drain(..));
     }
 
-    /// Serves a group from the cache, or lets it lag.
+    /// Serves a group from the cache or the memtables, or lets it lag.
     fn read_cache(&mut self, mut group: Group) -> Option<Update> {
         let (service, ctx) = (&self.service, &self.ctx);
         let cached = service
             .dispatcher
             .consensus
             .is_recovered()
-            .then(|| service.state.recent_changes(&group.request));
+            .then(|| Reads(&service.state).changes_in_memory(&group.request));
         let charged = cached.flatten().and_then(|(changes, revision)| {
             let response = Response::Changes { revision, changes };
             ctx.payer_of_events()

@@ -153,7 +153,7 @@ impl Service {
         auth.check_all(request.ranges.iter().map(|range| Need::Read(Keys::Range(range))))
     }
 
-    /// Serves a request from the cache, or registers it to be woken through `inbox`.
+    /// Serves a request from memory, or registers it to be woken through `inbox`.
     pub(super) fn poll_changes(
         &self,
         request: &WatchRequest,

@@ -57,7 +57,7 @@ pub use read::entries::Entries;
 pub use read::iter::{Iter, IterOptions};
 pub use read::lazy::{LazyIter, LazyValue};
 pub use read::range::Range;
-pub use read::versions::{VersionSize, VersionSizes, Versions};
+pub use read::versions::{VersionSize, VersionSizes, Versions, is_in_memory};
 pub use read::view::View;
 pub use repair::damage::Damage;
 pub use repair::donate::{Entry, Page, Region, VersionId};

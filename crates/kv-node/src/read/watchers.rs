@@ -117,7 +117,7 @@ pub enum Polled {
     Ready(Vec<Change>, u64),
     /// There are no changes yet.
     Pending(Watcher),
-    /// The cache does not reach back far enough, or would take too long to scan.
+    /// The changes are not in memory, or would take too long to find there.
     NotCached,
 }
 
@@ -158,7 +158,7 @@ impl Watchers {
         list
     }
 
-    /// Serves a request from the cache, or registers it as waiting. The client has seen everything up to `client_after`.
+    /// Serves a request from memory, or registers it as waiting. The client has seen everything up to `client_after`.
     pub fn poll(
         self: &Arc<Self>,
         request: &WatchRequest,
@@ -167,7 +167,7 @@ impl Watchers {
     ) -> Polled {
         self.count.fetch_add(1, Ordering::SeqCst);
         let polled = loop {
-            let Some((changes, revision)) = self.state.recent_changes(request) else {
+            let Some((changes, revision)) = Reads(&self.state).changes_in_memory(request) else {
                 break Polled::NotCached;
             };
             if !changes.is_empty() {

@@ -13,16 +13,20 @@
 use std::{ops::Bound, time::Instant};
 
 use bytes::Bytes;
-use kv_types::{Change, Fault, KeyRange, Outcome, Response, Threshold, WatchRequest};
-use lsm_store::{Error, SequenceNumber, View};
+use kv_types::{Change, Fault, KeyRange, KeyValue, Outcome, Response, Threshold, WatchRequest};
+use lsm_store::{Error, SequenceNumber, View, is_in_memory};
 
 use crate::{
     keys::bounds,
     limits::TRANSACTION_BYTES_MAX,
-    model::{partitions::DATA, row::Row},
+    model::{
+        partitions::DATA,
+        row::{Row, RowHeader},
+        state::FIRST_REVISION,
+    },
     read::{
         event_page::{Page, Stored},
-        reader::{Reads, StateReader},
+        reader::{ITEM_OVERHEAD_BYTES, Reads, StateReader},
     },
 };
 
@@ -34,6 +38,8 @@ const REVISIONS_PER_READ: Threshold = Threshold::new("revisions per read", 10_00
 const CACHE_SKIPS_MAX: Threshold = Threshold::new("cache skips", 512);
 /// A watch of at most this many keys is *narrow*: history, which is ordered by key, finds its events with a seek.
 const NARROW_KEYS_MAX: Threshold = Threshold::new("narrow keys", 64);
+/// The memory of the events that the caller's own thread takes from the memtables. A reader thread reads any more.
+const INLINE_BYTES_MAX: Threshold = Threshold::new("inline history", 32 << 10).at_least(256);
 /// The number of changes that [`StateReader::visit_stored_changes`] passes at once.
 const VISITED_AT_ONCE: Threshold = Threshold::new("visited changes", 1_024);
 
@@ -112,6 +118,51 @@ impl Reads<'_> {
         }
         visit(&changes);
         Ok(current)
+    }
+}
+
+impl Reads<'_> {
+    /// Returns the changes and the revision up to which they are complete, if that is quick and needs no I/O.
+    pub fn changes_in_memory(&self, request: &WatchRequest) -> Option<(Vec<Change>, u64)> {
+        self.recent_changes(request).or_else(|| self.unflushed_changes(request))
+    }
+
+    /// Reads a few changes of a single key from the memtables. It leaves any error for the blocking read to report.
+    fn unflushed_changes(&self, request: &WatchRequest) -> Option<(Vec<Change>, u64)> {
+        let [range] = &request.ranges[..] else { return None };
+        let (key, after) = (range.single_key()?, request.after);
+        // At the compaction revision, only the watch's own pin or the cache may still have the previous value.
+        let base = self.pin_history_after(after.max(FIRST_REVISION))?;
+        let current = self.newest().1;
+        let (view, (lower, upper)) = (self.advance(&base, current).ok()?, bounds(range));
+        let versions = view.changes(DATA, SequenceNumber(after + 1), lower, upper);
+        let mut versions = versions.ok().filter(is_in_memory)?;
+        let mut room = INLINE_BYTES_MAX.get().min(self.page_bytes_max);
+        let mut decode = |row: Option<Bytes>, revision: u64| -> Option<Option<KeyValue>> {
+            room = room.checked_sub(ITEM_OVERHEAD_BYTES + key.len())?;
+            let Some(row) = row else { return Some(None) };
+            let (header, layout) = RowHeader::decode(&row).ok()?;
+            // Before the value is decompressed.
+            room = room.checked_sub(layout.value_len(row.len()))?;
+            Some(Some(Row::new(header, revision, layout.value(&row).ok()?).key_value(key.clone())))
+        };
+        let mut changes = Vec::new();
+        while versions.next().ok()? {
+            let revision = versions.sequence().0;
+            let now = decode(versions.value_bytes(), revision)?;
+            changes.push(Change { revision, key: key.clone(), now, previous: None });
+        }
+        changes.reverse();
+        if request.previous && !changes.is_empty() {
+            let mut previous = match base.view.get_in_memory(DATA, key)?.ok()? {
+                Some(found) => decode(Some(found.value), found.sequence.0)?,
+                None => None,
+            };
+            for change in &mut changes {
+                change.previous = std::mem::replace(&mut previous, change.now.clone());
+            }
+        }
+        Some((changes, current))
     }
 }
 

@@ -1,9 +1,9 @@
 //! Watch events are the same from the cache and from history, and survive a compaction.
 
-use lsm_store::Store;
+use lsm_store::{Store, perf};
 
 use super::*;
-use crate::read::events::HistoryPin;
+use crate::{Reads, read::events::HistoryPin};
 
 fn request(after: u64) -> WatchRequest {
     let ranges = vec![KeyRange { start: Bytes::new(), end: None }];
@@ -117,6 +117,70 @@ fn watch_far_behind_in_the_cache_gets_its_events_without_a_long_inline_scan() {
     assert_eq!(reader.changes(&narrow), expected, "from history");
     apply(&mut applier, &log, 14, 1).unwrap();
     assert_eq!(reader.changes(&narrow), expected, "from the cache, after a compaction");
+}
+
+#[test]
+fn changes_from_the_memtables_equal_those_of_a_blocking_read_and_need_no_io() {
+    let (mut served, mut declined) = (0, 0);
+    for seed in (0..20).step_by(2) {
+        let mut generator = Generator::new(seed);
+        let (log, _responses) = generator.log(200);
+        let has_blobs = seed % 4 == 0;
+        let mut applier =
+            if has_blobs { open_separated } else { open }(&MemVfs::new(seed), 1, 1 << 20);
+        let reader = applier.reader();
+        for logged in &log {
+            let (index, revision) = (applier.applied().index.0, applier.applied().revision);
+            let revision = revision.saturating_sub(generator.rng.below(8)).max(1);
+            let compact = untagged(WriteOperation::Compact { revision });
+            let logged = if generator.rng.chance(1, 10) { &compact } else { logged };
+            applier.apply::<()>(&[logged.entry(index + 1)], &[]).unwrap();
+            if generator.rng.chance(1, 20) {
+                drop_compacted_versions(&mut applier, &reader.engine());
+            }
+            reader.event_cache.clear();
+            let request = WatchRequest {
+                ranges: vec![only(&generator.key())],
+                previous: generator.rng.chance(1, 2),
+                ..request(applier.applied().revision.saturating_sub(1 + generator.rng.below(12)))
+            };
+            let (found, cost) = perf::measure(|| Reads(&reader).changes_in_memory(&request));
+            // A previous value in a blob file may come from the page cache, which does not block either.
+            assert!(cost.blocks_read <= u64::from(has_blobs), "seed {seed}: {request:?}");
+            let Some((changes, revision)) = found else {
+                declined += 1;
+                continue;
+            };
+            served += changes.len();
+            let found = Ok(Response::Changes { revision, changes });
+            assert_eq!(found, reader.changes(&request), "seed {seed}: {request:?}");
+        }
+    }
+    assert!(served > 200 && declined > 200, "{served} events, {declined} requests declined");
+}
+
+#[test]
+fn event_at_the_compaction_revision_is_left_to_the_read_with_the_pin() {
+    let mut applier = open(&MemVfs::new(1), 1, 1 << 20);
+    let log = [put("a"), put("a"), untagged(WriteOperation::Compact { revision: 3 })];
+    apply(&mut applier, &log, 1, 1).unwrap();
+    let reader = applier.reader();
+    let pin = reader.pin_history();
+    apply(&mut applier, &log, 2, 2).unwrap();
+    let request = WatchRequest { ranges: vec![only(&"a".into())], ..request(2) };
+    assert_eq!(Reads(&reader).changes_in_memory(&request), None);
+    assert!(events(&reader, 2, Some(&pin)).unwrap()[0].previous.is_some());
+}
+
+#[test]
+fn long_history_of_a_key_is_left_to_a_reader_thread() {
+    let mut applier = open_with(&MemVfs::new(1), 1, 1 << 20, &Limits::default());
+    apply(&mut applier, &vec![put("a"); 1_000], 1, 1_000).unwrap();
+    let events = |after| {
+        let request = WatchRequest { ranges: vec![only(&"a".into())], ..request(after) };
+        Reads(&applier.reader()).changes_in_memory(&request).map(|(changes, _)| changes.len())
+    };
+    assert_eq!((events(1), events(901)), (None, Some(100)));
 }
 
 #[test]

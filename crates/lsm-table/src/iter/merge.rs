@@ -141,6 +141,11 @@ impl MergeIter {
         }
     }
 
+    /// Returns whether all sources are memtables.
+    pub fn is_in_memory(&self) -> bool {
+        self.children.iter().all(|child| matches!(child.source, Source::Mem(_)))
+    }
+
     /// Changes the bounds and invalidates the iterator.
     pub fn set_bounds(&mut self, bounds: SharedBounds) {
         self.current = None;

@@ -244,6 +244,13 @@ impl Versions {
     }
 }
 
+/// Returns whether an iterator reads only memtables, so that a thread which must not block may use it.
+#[doc(hidden)]
+#[must_use]
+pub fn is_in_memory(versions: &Versions) -> bool {
+    versions.merge.is_in_memory()
+}
+
 /// The sizes of all versions, in the order of [`Versions`].
 #[doc(hidden)]
 #[derive(Debug)]
