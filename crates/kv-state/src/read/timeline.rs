@@ -88,6 +88,9 @@ impl Reads<'_> {
     }
 
     /// Lists the leases that the revisions after `after` and up to `upto` have created, as far as the history reaches.
+    ///
+    /// # Errors
+    /// `Storage`.
     pub fn created_leases(&self, after: u64, upto: u64) -> Result<CreatedLeases, Fault> {
         let failed = |error: lsm_store::Error| self.storage(&error);
         let (view, mut created) = (self.newest().0, CreatedLeases { upto, ttls_ms: Vec::new() });
