@@ -154,6 +154,33 @@ fn refusal_waits_only_briefly_for_a_frozen_former_leader() {
     });
 }
 
+/// The response of the former leader is late. After the compaction, the new one cannot tell the previous value again.
+#[test]
+fn success_of_an_overtaken_attempt_is_returned() {
+    kv_testbed::run_on(3, async |cluster| {
+        let (former, kv) = (cluster.leader().await, cluster.client());
+        kv.put("key", "1").await?;
+        kv.cluster().status().await?;
+        let (leader, other) = (former % 3 + 1, cluster.client_of(former % 3 + 1));
+        other.cluster().transfer_leadership(Some(leader)).await?;
+        let before = cluster.client_of(former).put("other", "").await?.revision;
+        cluster.network().cut(leader, former);
+        let compact = async {
+            other.watch(prefix("key")).from_revision(before + 1).open().next().await;
+            other.compact(other.put("other", "").await?.revision).await
+        };
+        let heal = async {
+            sleep(Duration::from_millis(200)).await;
+            cluster.network().heal();
+        };
+        let (written, compacted, ()) = tokio::join!(kv.put("key", "2").previous(), compact, heal);
+        let written = written?;
+        assert_eq!((written.revision, compacted?), (before + 1, before + 2));
+        assert_eq!(written.previous.expect("the key existed").value, "1");
+        Ok(())
+    });
+}
+
 /// The outcome of the first attempt stays unknown, as it does when a switch demotes the leader.
 #[test]
 fn missing_lease_is_definite_whatever_became_of_an_earlier_attempt() {

@@ -83,14 +83,19 @@ impl Retried for Request {
         if call.is_write && matches!(attempt, Attempt::Overtaken { sent: true }) {
             call.overtaken = Some(received);
         } else if let Attempt::Response(Err(error)) = &attempt
-            && let Some(earlier) = call.overtaken.take_if(|_| is_refusal(error))
+            && let Some(earlier) = call
+                .overtaken
+                .take_if(|_| is_refusal(error) || matches!(error, Fault::ResponseLost { .. }))
         {
-            // A former leader that is healthy has forwarded the write, and reports the same within the time of an attempt.
+            // A former leader that is healthy has forwarded the write, and reports its outcome within the time of an attempt.
             let wait = call.attempt_limit.unwrap_or_default().max(ATTEMPT_MIN);
             let until = call.deadline.at.min(Instant::now() + wait);
-            if matches!(timeout_at(until, earlier).await, Ok(Ok(Err(error))) if is_refusal(&error))
-            {
-                call.unknown = None;
+            match timeout_at(until, earlier).await {
+                Ok(Ok(Ok(response))) => return Attempt::Response(Ok(response)),
+                Ok(Ok(Err(first))) if is_refusal(&first) && is_refusal(error) => {
+                    call.unknown = None
+                }
+                Ok(_) | Err(_) => {}
             }
         }
         attempt
