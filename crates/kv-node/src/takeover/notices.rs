@@ -1,7 +1,7 @@
 //! Learns of another generation from a refused handshake, and follows it or withdraws.
 //!
 //! A node with data believes only what it hears by dialling its members and `node.peers`, with the usual check of their certificates.
-//! A takeover by a removed node, or by a copy at another address, therefore cannot stop the original cluster.
+//! A takeover by a copy at another address therefore cannot stop the original cluster. Nor can one by removed nodes alone.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -32,11 +32,21 @@ impl Connector for Isolated {
 impl Takeovers {
     /// Lists the members that are superseded, or may be.
     pub(super) async fn list_superseded(&self) -> Result<Vec<Growing<MemberReport>>, Obstacle> {
+        let (own, lineage) = (self.local.id, &self.local.takeovers.lineage);
+        let generation = lineage.generation();
         let describe = |(id, standing): (_, Result<Standing, String>)| {
             let data = match standing {
+                Ok(it) if it.data.generation == generation && !it.is_superseded() => return None,
+                // No advice to start it empty: this node may be the one that is left over.
+                Ok(it) if it.data.generation == generation => {
+                    Err(format!("it has withdrawn for a takeover that node {own} ignores"))
+                }
                 Ok(it) if it.is_superseded() && it.is_intact => Ok(it.data),
                 Ok(it) if it.is_superseded() => Err("its data is damaged".to_owned()),
-                Ok(it) if it.data.generation == self.local.hello.generation => return None,
+                Ok(it) if lineage.includes(it.data.generation) => {
+                    Err("it has not withdrawn, and will not if it has removed all survivors"
+                        .to_owned())
+                }
                 Ok(_) => Err("it has begun a takeover that has not succeeded".to_owned()),
                 Err(reason) => Err(reason),
             };

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use kv_state::CounterFloors;
 use kv_types::takeover::TERM_MARGIN;
-use raft_core::{LogPos, Term};
+use raft_core::{LogPos, NodeId, Term};
 use serde::{Deserialize, Serialize};
 
 use super::Standing;
@@ -16,6 +16,8 @@ const GENERATIONS_PER_SECOND: u64 = 1_000;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Fork {
     pub(super) generation: u64,
+    /// Whether the parent had elected a leader, as far as the source knew.
+    pub(super) is_parent_established: bool,
     /// The term of the entry with the new voters.
     pub(super) term: Term,
     /// The end of the source's log.
@@ -26,6 +28,8 @@ pub struct Fork {
     pub(super) committed_revision: u64,
     /// The storage ids of the survivors.
     pub(super) survivors: BTreeSet<u128>,
+    /// Their node ids. A membership does not keep the storage id of a node that it has removed.
+    pub(super) survivor_ids: BTreeSet<NodeId>,
     /// The storage ids of all members. They tell the cluster from one that was created with the same settings, and so the same id.
     pub(super) members: BTreeSet<u128>,
 }
@@ -39,12 +43,14 @@ impl Fork {
         let term = survivors.iter().map(|it| it.term).fold(parent.term(), Term::max);
         Self {
             generation: second * GENERATIONS_PER_SECOND + source.id.get() % GENERATIONS_PER_SECOND,
+            is_parent_established: source.notice.is_established,
             // Only the clock orders two takeovers that know nothing of each other.
             term: Term(term.0 + TERM_MARGIN).max(CounterFloors::term_at(now)),
             last: source.last(),
             revision: source.data.revision,
             committed_revision: source.data.revision,
             survivors: survivors.iter().map(|it| it.storage_id).collect(),
+            survivor_ids: survivors.iter().map(|it| it.id).collect(),
             members: survivors.iter().flat_map(|it| &it.members).copied().collect(),
         }
     }

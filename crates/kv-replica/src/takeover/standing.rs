@@ -7,7 +7,7 @@ use kv_types::takeover::DataReport;
 use raft_core::{LogIndex, LogPos, NodeId, Quarantine, RoleKind, Term};
 use serde::{Deserialize, Serialize};
 
-use super::{Lineage, Notice, Record, Transition};
+use super::{Fork, Lineage, Notice, Record, Transition};
 use crate::{Consensus, membership::voter_sets};
 
 /// What a takeover needs to know about a node.
@@ -28,6 +28,10 @@ pub struct Standing {
     pub(super) storage_id: u128,
     /// The storage ids that it knows, including its own.
     pub(super) members: BTreeSet<u128>,
+    /// The ids in its latest membership.
+    ids: BTreeSet<NodeId>,
+    /// The highest id that this membership has assigned. See [`raft_core::Membership::is_removed`].
+    highest_id: NodeId,
     pub(super) term: Term,
     /// The voters of its latest membership: two sets if that is joint, and none if it has no membership.
     voters: Vec<BTreeSet<NodeId>>,
@@ -82,6 +86,8 @@ impl Standing {
             unfitness: unfitness.iter().find(|it| it.0).map(|it| it.1.to_owned()),
             storage_id,
             members: known.chain([storage_id]).collect(),
+            ids: core.membership.nodes().keys().copied().collect(),
+            highest_id: core.membership.highest_id(),
             term: core.ballot.term,
             voter_disks: voting.map(|(id, it)| (*id, it.storage_id)).collect(),
             voters,
@@ -114,11 +120,26 @@ impl Standing {
         if is_empty || fork.is_some_and(|it| self.last() <= it.last) {
             return Some(Transition::Follow(theirs.clone()));
         }
-        let is_related = theirs.beyond(own).iter().any(|it| !it.members.is_disjoint(&self.members));
+        let forks = theirs.beyond(own);
+        // The first one that has had a leader counts. Later ones have ids that this node's log knows nothing of.
+        let first = forks.windows(2).find(|it| it[1].is_parent_established).map(|it| &it[0]);
+        if first.or(forks.last()).is_some_and(|it| self.has_removed_survivors(it)) {
+            return None;
+        }
+        let is_related = forks.iter().any(|it| !it.members.is_disjoint(&self.members));
         // Of two takeovers that have both succeeded, the later one is the operator's last word.
         let yields = !self.notice.is_established || theirs.generation() > own.generation();
         (is_related && notice.is_established && yields)
             .then(|| Transition::Superseded(theirs.clone()))
+    }
+
+    /// Returns whether the node's log has removed all survivors of `fork`.
+    ///
+    /// The removal need not be known to be committed, since a node that has restarted cannot tell. That is safe, because the node
+    /// acknowledges no later write before then. If no leader is left to commit it or roll it back, the operator has to step in.
+    fn has_removed_survivors(&self, fork: &Fork) -> bool {
+        let is_removed = |id: &NodeId| *id <= self.highest_id && !self.ids.contains(id);
+        !self.ids.is_empty() && fork.survivor_ids.iter().all(is_removed)
     }
 
     fn unfitness(&self) -> Option<&str> {
