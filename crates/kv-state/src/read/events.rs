@@ -131,9 +131,10 @@ impl Reads<'_> {
     fn unflushed_changes(&self, request: &WatchRequest) -> Option<(Vec<Change>, u64)> {
         let [range] = &request.ranges[..] else { return None };
         let (key, after) = (range.single_key()?, request.after);
+        // Before the pin checks the floor, or the watch could pass over a raise of the revision without ending as compacted.
+        let current = Some(self.newest().1).filter(|it| *it >= after)?;
         // At the compaction revision, only the watch's own pin or the cache may still have the previous value.
         let base = self.pin_history_after(after.max(FIRST_REVISION))?;
-        let current = self.newest().1;
         let (view, (lower, upper)) = (self.advance(&base, current).ok()?, bounds(range));
         let versions = view.changes(DATA, SequenceNumber(after + 1), lower, upper);
         let mut versions = versions.ok().filter(is_in_memory)?;
