@@ -133,7 +133,7 @@ impl LongPolls {
             {
                 self.start_read(due)
             } else if let Some(due) = self.due.pop_front() {
-                self.read_cache(due)
+                self.read_memory(due)
             } else if let Poll::Ready(Some(read)) = self.reads.poll_join_next(cx) {
                 read.ok().and_then(|(due, page)| self.finish_read(due, page))
             } else if self.inbox.poll_filled(cx).is_ready() {
@@ -155,7 +155,7 @@ impl LongPolls {
     }
 
     /// Serves a request from memory, or lets it wait or lag.
-    fn read_cache(&mut self, Due { poll, hold }: Due) -> Option<Finished> {
+    fn read_memory(&mut self, Due { poll, hold }: Due) -> Option<Finished> {
         let (service, LongPoll { ctx, request, client_after, .. }) = (&self.service, &*poll);
         let polled = service.poll_changes(request, *client_after, &self.inbox);
         // After that, because a later change of permissions wakes only the requests that wait.

@@ -238,7 +238,7 @@ impl<T> Subscription<T> {
             {
                 read.ok().and_then(|read| self.finish_read(read))
             } else if let Some(group) = self.next_group() {
-                self.read_cache(group)
+                self.read_memory(group)
             } else if let Some(revision) = self.try_sync() {
                 Some(Update::Synced(revision))
             } else {
@@ -350,7 +350,7 @@ impl<T> Subscription<T> {
     }
 
     /// Serves a group from the cache or the memtables, or lets it lag.
-    fn read_cache(&mut self, mut group: Group) -> Option<Update> {
+    fn read_memory(&mut self, mut group: Group) -> Option<Update> {
         let (service, ctx) = (&self.service, &self.ctx);
         let cached = service
             .dispatcher
