@@ -1,7 +1,7 @@
 //! Bit flips on disk: a node reports them, recovers from its peers, and never returns a wrong value.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashSet,
     fs,
     path::{Path, PathBuf},
     sync::{
@@ -136,24 +136,27 @@ async fn damaged_tables_are_detected_and_rebuilt() {
     let mut cluster = filled().await;
     let lead = cluster.wait_for_agreement().await;
     let id = cluster.others(lead.node)[0];
+    // The restart completes its flushes, so that it has tables in use.
+    cluster.stop(id);
+    cluster.start(id);
+    cluster.wait_for_equal_states().await;
     let directory = cluster.directory(id).join("store");
     let stop = Arc::new(AtomicBool::new(false));
     let cluster_reads = tokio::spawn(read_until_stopped(cluster.client().await, Arc::clone(&stop)));
     let node_reads =
         tokio::spawn(read_until_stopped(cluster.client_of(id).await, Arc::clone(&stop)));
-    // A damaged table that is still being written is just rewritten, so target only those that have a footer and have
-    // stopped growing.
-    let (mut lengths, mut flipped) = (HashMap::new(), HashSet::new());
+    let mut flipped = HashSet::new();
+    // A compaction may replace the tables meanwhile.
     wait_until(WAIT_LIMIT, async || {
         for table in files_ending_with(&directory, ".sst") {
-            let length = fs::metadata(&table).map_or(0, |metadata| metadata.len());
-            let is_settled = lengths.insert(table.clone(), length) == Some(length);
-            if is_settled && has_footer(&table) && flipped.insert(table.clone()) {
+            if has_footer(&table) && flipped.insert(table.clone()) {
                 flip(&table, 100, 500);
             }
         }
         let log = cluster.log(id);
-        if log.contains(".sst is damaged at byte") { Ok(()) } else { Err(log) }
+        // Damage to a table that is not in use yet causes only a warning, and the table is written again.
+        let is_found = |line: &str| line.contains(" ERROR ") && line.contains(".sst is damaged at");
+        if log.lines().any(is_found) { Ok(()) } else { Err(log) }
     })
     .await
     .unwrap();
