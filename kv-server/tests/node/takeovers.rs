@@ -471,7 +471,8 @@ async fn take_over_alone(cluster: &Cluster) {
 async fn log_removal(cluster: &Cluster, leader: u64) {
     (1..=6).for_each(|id| cluster.network().cut(id, leader));
     cluster.client_of(leader).cluster().remove(6).await.unwrap_err();
-    assert_eq!(cluster.parts(leader).cluster.current().membership().nodes().len(), 5);
+    let members = cluster.parts(leader).cluster.current().membership().nodes().len();
+    assert_eq!(members, 5, "the removal is in force");
 }
 
 async fn assert_not_readable(kv: &Client, id: u64, reason: &str) {
