@@ -20,7 +20,15 @@ impl Cluster {
 
     /// Repeats a command of `kvctl` until it succeeds.
     pub fn wait_for_success(&self, id: NodeId, line: &str) {
-        let succeeds = || self.kvctl_at(id, line).status.success().then_some(());
+        let mut last_error = Vec::new();
+        let succeeds = || {
+            let output = self.kvctl_at(id, line);
+            if !output.status.success() && output.stderr != last_error {
+                eprint!("`{line}` at node {id}: {}", String::from_utf8_lossy(&output.stderr));
+                last_error = output.stderr;
+            }
+            output.status.success().then_some(())
+        };
         wait_for(&format!("`{line}` at node {id}"), succeeds);
     }
 

@@ -33,11 +33,18 @@ fn list_standby(cluster: &mut Cluster, id: NodeId) {
 
 /// Returns the voter 1 and its standby 2, which hold the key `k`.
 async fn voter_and_standby() -> Cluster {
-    let mut cluster = named(2).await;
-    list_standby(&mut cluster, N2);
-    [N1, N2].into_iter().for_each(|id| cluster.start(id));
+    // A takeover needs feature level 5. Two founders reach it only once they are connected, which may be after the put.
+    let mut cluster = named(1).await;
+    cluster.start(N1);
     cluster.wait_for_success(N1, "put k v");
+    cluster.set_listed(2);
+    list_standby(&mut cluster, N2);
+    cluster.start(N2);
     assert!(is_standby(&cluster, N2));
+    wait_for("the standby's log to be durable", || {
+        let metrics = cluster.http(N1, "/metrics", "");
+        metrics.contains("kv_raft_peer_lag_entries{peer=\"2\"} 0\n").then_some(())
+    });
     cluster
 }
 
@@ -106,13 +113,7 @@ async fn standby_joins_once_the_leader_is_upgraded_from_0_6_0() {
 
 #[tokio::test]
 async fn standby_reports_its_lag_also_without_the_voters() {
-    let mut cluster = named(1).await;
-    cluster.start(N1);
-    cluster.wait_for_success(N1, "put k v");
-    cluster.set_listed(2);
-    list_standby(&mut cluster, N2);
-    cluster.start(N2);
-    assert!(is_standby(&cluster, N2));
+    let mut cluster = voter_and_standby().await;
     let lag = |cluster: &Cluster| {
         let status = cluster.kvctl_at(N2, "status -o json").stdout;
         let node = &serde_json::from_slice::<Value>(&status).unwrap()["nodes"][1];
@@ -128,13 +129,7 @@ async fn standby_reports_its_lag_also_without_the_voters() {
 
 #[tokio::test]
 async fn old_voter_is_superseded_by_a_listed_node_that_has_replaced_the_survivor() {
-    let mut cluster = named(1).await;
-    cluster.start(N1);
-    cluster.wait_for_success(N1, "put k v");
-    cluster.set_listed(2);
-    list_standby(&mut cluster, N2);
-    cluster.start(N2);
-    assert!(is_standby(&cluster, N2));
+    let mut cluster = voter_and_standby().await;
     cluster.kill(N1);
     cluster.wait_for_success(N2, "members takeover 2 --yes");
     cluster.set_listed(3);
