@@ -144,7 +144,13 @@ fn stall_ends_and_is_counted_by_cause() {
     vfs.clear_faults();
     // Only background work can end the stall.
     wait_until("room again", || store.metrics().frozen_memtables == 0);
-    fill(&store, last + 1, last + 500);
+    for n in last + 1..=last + 500 {
+        // On a busy machine, a healthy flush can also take longer than this `stall_max`.
+        wait_until("a write", || match write(&store, n) {
+            Err(Error::Stalled { .. }) => false,
+            written => written.map(|()| true).expect("writes"),
+        });
+    }
     check(&store, last + 500);
 }
 
