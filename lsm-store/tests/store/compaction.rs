@@ -199,8 +199,13 @@ fn delays_precede_stalls_and_emit_events() {
                 store.write(batch, Durability::Buffered).map(|_| ())
             }
         };
-        let (mut n, mut waited) = (0, 0);
+        let (mut n, mut waited, mut has_flushed) = (0, 0, false);
         while listener.recorded.lock().is_empty() {
+            // Delays need a measured flush rate. Without one, writes run straight into a stall.
+            if !has_flushed && store.pressure().memtables > 0.0 {
+                wait_until("the first flush", || store.metrics().flushes > 0);
+                has_flushed = true;
+            }
             n += 1;
             let (put, counts) = measure(|| put(n));
             put.expect("writes");
@@ -239,6 +244,8 @@ fn obsolete_files_are_paced_and_deleted_on_close() {
         write(&store, n).expect("writes");
         store.flush().expect("flushes");
     }
+    // The flush of `compact_all` may have held the replaced tables until after the wait above.
+    wait_until("files that were released late", || store.metrics().obsolete_files <= 8);
     let metrics = store.metrics();
     assert!((7..=8).contains(&metrics.obsolete_files), "a byte per second: {metrics:?}");
     store.clone().close().expect("closes");
@@ -273,11 +280,18 @@ fn limited(compaction_rate: u64) -> Options {
 
 /// Writes from `n` on until a compaction is throttled. Returns the number of the last write.
 fn fill_until_throttled(store: &Store, mut n: u64) -> u64 {
-    let deadline = Instant::now() + TIMEOUT;
+    let (deadline, l0_trigger) = (Instant::now() + TIMEOUT, options().l0_trigger);
     while store.metrics().compactions_throttled == 0 {
         assert!(Instant::now() < deadline, "after {n} writes no compaction waits");
         fill(store, n, n + 99);
         n += 100;
+        // Do not outrun the background threads: a growing level 0 raises the limit, which ends the
+        // wait of the job, and finally lifts it.
+        wait_until("background work to catch up", || {
+            let metrics = store.metrics();
+            let is_due = metrics.partitions[0].l0_runs >= l0_trigger;
+            metrics.frozen_memtables == 0 && (!is_due || metrics.compactions_throttled > 0)
+        });
     }
     n - 1
 }
@@ -358,7 +372,9 @@ fn rate_limit_never_stalls_writers() {
     let vfs = MemVfs::new(1);
     let limits = Options { l0_stop: 12, stall_max: TIMEOUT / 3, ..limited(1) };
     let store = open(&vfs, limits, Executor::Threads);
-    fill(&store, 1, 40_000);
+    // A job that starts late finds level 0 so deep that the limit is already lifted.
+    let n = fill_until_throttled(&store, 1);
+    fill(&store, n + 1, 40_000);
     let metrics = store.metrics();
     assert!(metrics.throttle_micros.count > 0, "the limit was felt: {metrics:?}");
     assert!(metrics.compactions > 2, "and given up: {metrics:?}");

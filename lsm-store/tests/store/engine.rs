@@ -3,6 +3,7 @@
 use std::ops::Bound::Unbounded;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use lsm_store::vfs::{Fault, FaultKind, FaultWhen, MemVfs, OpSet, RealVfs, Vfs};
 use lsm_store::{
@@ -329,7 +330,7 @@ fn verify_detects_a_removed_file() {
 fn writer_stalls_until_flushes_recover() {
     let vfs = Arc::new(MemVfs::new(1));
     let mut options = tiny();
-    options.stall_max = std::time::Duration::from_millis(300);
+    options.stall_max = Duration::from_millis(300);
     let shared: Arc<dyn Vfs> = Arc::<MemVfs>::clone(&vfs);
     let store =
         Store::open(shared, Path::new("/store"), options, Executor::Threads).expect("opens");
@@ -356,6 +357,11 @@ fn writer_stalls_until_flushes_recover() {
         matches!(&stalled, Error::Stalled { frozen: 2, waited_ms, .. } if *waited_ms >= 300),
         "{stalled}"
     );
+    // On a busy machine, the flush thread may not run at all within this `stall_max`.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while store.metrics().job_failures == 0 && Instant::now() < deadline {
+        std::thread::yield_now();
+    }
     let failures = store.metrics().job_failures;
     assert!((1..100).contains(&failures), "tried a few times, not in a loop: {failures}");
     assert!(matches!(store.flush(), Err(Error::Stalled { .. })), "flush stalls too");
@@ -364,7 +370,14 @@ fn writer_stalls_until_flushes_recover() {
     // The flush thread retries on its own, and `flush` waits for it.
     while store.flush().is_err() {}
     put(&store, n, n, b"k", b"v");
-    assert_eq!(store.flush().expect("flushes").index, n, "continues");
+    // A healthy flush can also take longer than this `stall_max`.
+    let flushed = loop {
+        match store.flush() {
+            Err(Error::Stalled { .. }) if Instant::now() < deadline => {}
+            flushed => break flushed.expect("flushes"),
+        }
+    };
+    assert_eq!(flushed.index, n, "continues");
     assert!(store.metrics().stalls >= 1, "counted");
     store.close().expect("closes");
 }

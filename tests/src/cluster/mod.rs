@@ -401,7 +401,8 @@ impl Cluster {
     /// # Panics
     /// If the node does not respond.
     pub async fn status_of(&mut self, id: NodeId) -> NodeStatus {
-        self.status(id).await.unwrap()
+        // A single request times out after half a second, which a busy machine can exceed.
+        self.wait_for_status(id, "responds", |_| true).await
     }
 
     /// Waits until a node's status satisfies `condition`.

@@ -8,7 +8,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use kv_client::Client;
@@ -85,8 +85,9 @@ fn damage_log(cluster: &Cluster, id: NodeId) {
 
 /// Reads and verifies keys until `stop` is set. Returns the number of successful reads.
 async fn read_until_stopped(client: Client, stop: Arc<AtomicBool>) -> usize {
-    let mut verified = 0;
-    while !stop.load(Ordering::Acquire) {
+    let (mut verified, started) = (0, Instant::now());
+    // If the quorum has only just returned, every read so far may have timed out.
+    while !stop.load(Ordering::Acquire) || verified == 0 && started.elapsed() < WAIT_LIMIT {
         let number = verified * 7 % KEYS;
         let found = client.get(key(number)).timeout(Duration::from_secs(1)).await;
         // Reads fail while there is no quorum.
@@ -213,7 +214,8 @@ async fn damaged_log_quarantines_the_node_until_recovered() {
     wait_until_recovered(&mut cluster, id).await;
     stop.store(true, Ordering::Release);
     assert!(reads.await.unwrap() > 0, "reads continued");
-    assert!(cluster.log(id).contains("all lost data has been recovered"), "{}", cluster.log(id));
+    // Another thread writes the log, so it can lag behind the status.
+    cluster.wait_for_log(id, "all lost data has been recovered");
     let client = cluster.client().await;
     client.put("and it", "goes on").await.unwrap();
 }

@@ -151,7 +151,9 @@ async fn output_tracks_crashes_and_restarts() {
     dev.terminate();
     let log = dev.log();
     assert_eq!(dev.wait().code(), Some(0), "{log}");
-    probe.status().await.expect("the manually started node keeps running");
+    // A single request times out after half a second, which a busy machine can exceed.
+    let status = wait_until(WAIT_LIMIT, async || probe.status().await).await;
+    status.expect("the manually started node keeps running");
     manual.terminate();
     assert_eq!(manual.wait().code(), Some(0));
 
@@ -174,7 +176,9 @@ async fn restart_with_different_node_count_is_refused() {
     let directory = slot.root().join("data");
     let (dev, lines) = start_dev(&directory, base);
     listed(&lines);
-    lines.expect("leader: ");
+    // A majority elects a leader, but every node must have claimed its directory.
+    let mut latest = leader_and_term(&lines.expect("leader: node="));
+    lines.expect_among_leaders("ready: ", &mut latest);
     dev.terminate();
     assert_eq!(dev.wait().code(), Some(0));
 

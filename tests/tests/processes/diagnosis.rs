@@ -8,7 +8,7 @@ use raft_core::NodeId;
 use serde_json::Value;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, free_ports, node, wait_until},
-    process::{Process, run},
+    process::{Process, run, wait_for},
     programs,
 };
 use tokio::{
@@ -169,7 +169,8 @@ async fn moved_node_is_reported_with_the_fix() {
         await_output(&cluster, at, "status -o table", 0, &fix).await;
         await_output(&cluster, at, "top -o json", 0, &fix).await;
     }
-    assert!(moved.log().contains(&fix), "{}", moved.log());
+    // The status shows the problem at once, but the log only after the next sample of the alarms.
+    wait_for("the fix in the log", || moved.log().contains(&fix).then_some(()));
     await_output(&cluster, &other, &fix, 0, "").await;
     await_output(&cluster, &other, "doctor", 0, "nothing is wrong with 3 nodes").await;
 }

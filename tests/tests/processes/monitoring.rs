@@ -125,11 +125,15 @@ async fn alerts_and_dashboard_use_existing_metrics() {
 async fn top_has_a_line_for_each_node() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     cluster.wait_for_agreement().await;
-    let output = cluster.kvctl(&[node(1)], &["top", "--once"]);
-    let text = String::from_utf8(output.stdout).unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    assert_eq!(text.matches("\tsafe\n").count(), 3, "{text}");
-    assert_eq!(text.matches("\tleader\t").count(), 1, "{text}");
+    // No restart is safe during an election, or while a node is slow to respond or to catch up.
+    let settled = wait_until(WAIT_LIMIT, async || {
+        let output = cluster.kvctl(&[node(1)], &["top", "--once"]);
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let counts = (text.matches("\tsafe\n").count(), text.matches("\tleader\t").count());
+        if counts == (3, 1) { Ok(()) } else { Err(text) }
+    });
+    settled.await.unwrap();
 }
 
 /// In a container, lxcfs may serve these files, and it can hang. A FIFO that stays empty does the same.

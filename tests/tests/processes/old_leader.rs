@@ -4,6 +4,7 @@ use kv_client::Effect;
 use raft_rpc::Role;
 use tests::{
     cluster::{Cluster, Lead, WAIT_LIMIT},
+    process::wait_for,
     programs,
 };
 
@@ -40,8 +41,11 @@ async fn resumed_leader_steps_down_without_stale_reads() {
         })
         .await;
     assert!(after.role_changes > before.role_changes, "{after:?}");
-    let lines = role_lines(&cluster, old).split_off(logged);
-    assert!(lines.iter().any(|line| line.contains("follow")), "stepping down is logged");
+    // Another thread writes the log, so it can lag behind the status.
+    let lines = wait_for("stepping down to be logged", || {
+        let lines = role_lines(&cluster, old).split_off(logged);
+        lines.iter().any(|line| line.contains("follow")).then_some(lines)
+    });
     let is_repeated = |pair: &[String]| pair[0] == pair[1] && pair[0].contains("follow");
     assert!(!lines.windows(2).any(is_repeated), "each change is logged once: {lines:#?}");
 

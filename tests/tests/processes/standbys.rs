@@ -41,10 +41,6 @@ async fn voter_and_standby() -> Cluster {
     list_standby(&mut cluster, N2);
     cluster.start(N2);
     assert!(is_standby(&cluster, N2));
-    wait_for("the standby's log to be durable", || {
-        let metrics = cluster.http(N1, "/metrics", "");
-        metrics.contains("kv_raft_peer_lag_entries{peer=\"2\"} 0\n").then_some(())
-    });
     cluster
 }
 
