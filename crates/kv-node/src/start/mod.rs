@@ -225,6 +225,12 @@ impl Node {
         let inbox = threads
             .start_replica(replica, (repairer, damage_reports), config, &env.runtime, &connector)
             .map_err(NodeError::Threads)?;
+        kv_runtime::invariant!(
+            is_joining
+                || parts.local.lifecycle.failure().is_some()
+                || !parts.cluster.current().membership().nodes().is_empty(),
+            "the node would serve before it knows its members"
+        );
 
         let rate_limiter = Arc::new(RateLimiter::new(config.storage.snapshot_bytes_a_second));
         let metrics = Arc::clone(&parts.telemetry.metrics);

@@ -11,7 +11,7 @@ use tokio::{runtime::Handle, sync::mpsc};
 
 use super::LOG_TARGET;
 use crate::{
-    base::{events::EventKind, inbox::Inbox},
+    base::{driver_queue::Driver as _, events::EventKind, inbox::Inbox},
     cluster::{introduction::Introducer, link_owner::Owner, peers::PeerKeeper},
     dispatch::bootstrap::Bootstrap,
     driver::{
@@ -161,7 +161,7 @@ impl Threads {
         let peers =
             PeerKeeper::new(Arc::clone(cluster), connector, owner, runtime.clone(), frames.peer);
         let bootstrap = Bootstrap::new(local.may_bootstrap, local.first_level());
-        let driver = ConsensusDriver::new(
+        let mut driver = ConsensusDriver::new(
             &storage,
             replica.consensus,
             downstream,
@@ -170,6 +170,9 @@ impl Threads {
             roll_call,
             bootstrap,
         );
+        // This publishes the membership, which the first request may need before the thread has run. If it fails, the
+        // thread's next step stops too.
+        driver.step(&mut Vec::new());
         let queue = Arc::clone(&consensus.queue);
         local.lifecycle.spawn("kv-consensus", move || drop(queue.run(Box::new(driver))))?;
         Ok(inbox)
