@@ -43,7 +43,7 @@ type largeTrial struct {
 var capacitySteps = map[string]func(*largeTrial){
 	"compact": (*largeTrial).compact, "replace": (*largeTrial).replace, "restart": (*largeTrial).restart,
 	"repair": (*largeTrial).repair, "snapshot": (*largeTrial).snapshot, "backup": (*largeTrial).backup,
-	"verify": (*largeTrial).verify,
+	"verify": (*largeTrial).verify, "restore": (*largeTrial).restore,
 }
 
 // capacity runs an operator's tasks on a large cluster. It needs kvctl beside the program, and skips etcd.
@@ -163,19 +163,30 @@ func (t *largeTrial) repair() {
 	t.measure("repair-values", func() { lose(50) })
 }
 
-// snapshot and backup discard their output, which would need as much space as another node.
+// snapshot discards its output, which would need as much space as another node.
 func (t *largeTrial) snapshot() {
 	t.measure("snapshot", func() {
-		t.record("snapshot MB", float64(must.Get(io.Copy(io.Discard, must.Get(t.client.Snapshot(ctx)))))/1e6)
+		began := time.Now()
+		stream := must.Get(t.client.Snapshot(ctx))
+		first := must.Get(io.CopyN(io.Discard, stream, 1))
+		t.record("snapshot first-byte s", time.Since(began).Seconds())
+		t.record("snapshot MB", float64(first+must.Get(io.Copy(io.Discard, stream)))/1e6)
 	})
 }
 
+func (t *largeTrial) backupFile() string { return filepath.Join(t.Dir(), "backup.zst") }
+
+// run runs kvctl against the victim.
+func (t *largeTrial) run(args ...string) {
+	command := kvctl(t.program, t.Cluster, t.victim, args...)
+	command.Stderr = os.Stderr
+	must.Do(command.Run())
+}
+
 func (t *largeTrial) backup() {
-	t.measure("backup", func() {
-		save := kvctl(t.program, t.Cluster, t.victim, "snapshot", "save", "-")
-		save.Stderr = os.Stderr
-		must.Do(save.Run())
-	})
+	// An earlier run may have kept one, and the disk need not have room for two.
+	must.Do(os.RemoveAll(t.backupFile()))
+	t.measure("backup", func() { t.run("snapshot", "save", t.backupFile()) })
 }
 
 // verify ends the writes. It reads all data of the victim, and compares the hashes of all nodes.
@@ -190,6 +201,25 @@ func (t *largeTrial) verify() {
 	expect(slices.Min(hashes) == slices.Max(hashes), "the nodes differ")
 	t.record("hash s", time.Since(began).Seconds())
 	t.recordMemory("verify")
+}
+
+// restore ends the writes, and replaces the cluster with a new one that has the data of the step backup.
+func (t *largeTrial) restore() {
+	t.load.finish()
+	began := time.Now()
+	t.run("snapshot", "verify", t.backupFile())
+	t.record("verify-backup s", time.Since(began).Seconds())
+	for i := range cluster.Size {
+		t.Kill(i)
+		must.Do(os.RemoveAll(t.DataDir(i)))
+	}
+	t.StartAll(t.program)
+	began = time.Now()
+	t.run("snapshot", "restore", t.backupFile())
+	t.record("restore s", time.Since(began).Seconds())
+	t.recordMemory("restore")
+	verify(t.Cluster, t.victim, t.small)
+	verify(t.Cluster, t.victim, t.large)
 }
 
 // kvctl returns a command for the kvctl beside program, which uses the admin socket of a node.

@@ -112,7 +112,8 @@ func (r *run) writeLoad(pods, leases *resource) (created int64) {
 	created = r.revision()
 	r.measure("list-fresh", "p50-ms cpu-us", 1, 6, r.relist(leases, pods))
 	r.byThread("update", 3*n, func() { r.measure("update", "ops/s cpu-us p99-ms", workers, 3*n, r.update(pods, workers)) })
-	r.measure("heartbeat", "ops/s cpu-us p99-ms", workers, 100000, r.update(leases, workers))
+	const heartbeats = 100000
+	r.byThread("heartbeat", heartbeats, func() { r.measure("heartbeat", "ops/s cpu-us p99-ms", workers, heartbeats, r.update(leases, workers)) })
 	r.measure("lone-update", "p50-ms", 1, 1500, r.update(pods, 1))
 	r.record("bytes-written MB", (r.DeviceBytes()-written)/cluster.Size/1e6)
 	return created

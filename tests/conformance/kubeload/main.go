@@ -23,7 +23,7 @@ var (
 	alone     = flag.Bool("alone", false, "skip etcd and the previous release")
 	gigabytes = flag.Float64("gigabytes", 20, "the live data of the capacity part")
 	keyCount  = flag.Int("keys", 20_000_000, "the number of keys of the capacity part")
-	steps     = flag.String("steps", "compact,replace,restart,repair,snapshot,backup,verify", "the steps of the capacity part")
+	steps     = flag.String("steps", "compact,replace,restart,repair,snapshot,backup,verify,restore", "the steps of the capacity part")
 	keep      = flag.String("keep", "", "keep the data of the capacity part in this `directory`, and reuse it")
 	duration  = flag.Duration("duration", time.Hour, "the length of the soak part")
 	chart     = flag.String("chart", "", "draw the main ratios into this SVG `file`")

@@ -167,7 +167,8 @@ func awaitCount(count *atomic.Int64, due int64, problem string) {
 }
 
 func (r *run) startProfile(row string) (stop func()) {
-	perf := exec.Command("perf", "record", "--quiet", "-g", "-F", "999", "-p", r.Pids(), "-o", filepath.Join(os.TempDir(), row+".perf"))
+	// The release build has no frame pointers.
+	perf := exec.Command("perf", "record", "--quiet", "--call-graph", "dwarf,32768", "-F", "499", "-p", r.Pids(), "-o", filepath.Join(os.TempDir(), row+".perf"))
 	perf.Stderr = os.Stderr
 	must.Do(perf.Start())
 	return func() {
