@@ -182,6 +182,38 @@ fn plan_is_refused_once_the_voters_are_back() {
     });
 }
 
+/// Restarts the nodes `ids` while a survey waits for nodes that are cut off.
+async fn return_during_survey(cluster: &Cluster, ids: &[u64]) {
+    sleep(Duration::from_millis(200)).await;
+    futures::future::join_all(ids.iter().map(|id| cluster.restart(*id))).await;
+}
+
+#[test]
+fn plan_is_refused_if_a_quorum_returns_during_its_last_check() {
+    run(async |cluster, _kv| {
+        let kv = cluster.client_of(4).with_timeout(MINUTE);
+        cluster.partition(&[1]);
+        kill(cluster, &[2, 3]);
+        let plan = kv.plan_takeover(Vec::new()).await.unwrap().unwrap();
+        let (result, ()) =
+            tokio::join!(kv.take_over(&plan), return_during_survey(cluster, &[2, 3]));
+        assert_eq!(result.unwrap_err().kind(), ErrorKind::Refused);
+        assert_eq!(voters(&kv).await, FIRST);
+    });
+}
+
+#[test]
+fn standby_that_returns_during_the_plan_is_not_left_out() {
+    run(async |cluster, _kv| {
+        let kv = cluster.client_of(4).with_timeout(MINUTE);
+        cluster.partition(&FIRST);
+        cluster.kill(6);
+        let (plan, ()) =
+            tokio::join!(kv.plan_takeover(Vec::new()), return_during_survey(cluster, &[6]));
+        assert_eq!(plan.unwrap().unwrap().voters, SECOND);
+    });
+}
+
 // TiKV 14883: the recovery waits for a store that never reports. CockroachDB 75230: replicas that were left out linger.
 #[test]
 fn standby_that_is_down_is_left_out_until_it_rejoins() {

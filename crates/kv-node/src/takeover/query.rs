@@ -11,7 +11,10 @@ use kv_types::{AdminResponse, Response, TAKEOVER_VERSION, takeover::SupersededRe
 use raft_core::NodeId;
 use raft_rpc::{HandshakeError, Hello, Purpose, Refusal, Refused, handshake};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout},
+};
 
 use super::{Obstacle, Takeovers};
 use crate::{discovery::message, handle::work::Work};
@@ -111,7 +114,8 @@ impl Takeovers {
         query: &Query,
         own: impl Future<Output = Result<Standing, Obstacle>>,
     ) -> Result<Survey, Obstacle> {
-        let cluster = self.cluster.current();
+        let (cluster, began) = (self.cluster.current(), Instant::now());
+        let has_returned = |id| self.cluster.connected_since(id).is_some_and(|since| since > began);
         let others = cluster.membership().nodes().keys().copied().filter(|id| *id != self.local.id);
         let others = join_all(Vec::from_iter(
             others.map(|id| async move { (id, self.ask(id.get(), query).await) }),
@@ -123,6 +127,10 @@ impl Takeovers {
         {
             match reply {
                 Ok(standing) => drop(survey.insert(id, Ok(standing))),
+                // It refused the query at once, and then started while the survey waited for others.
+                Err(Failure::Unreachable(_)) if has_returned(id) => {
+                    obstacles.push(Obstacle::Transient(format!("node {id} has just returned")))
+                }
                 Err(Failure::Unreachable(reason)) => drop(survey.insert(id, Err(reason))),
                 Err(Failure::Obstacle(obstacle)) => obstacles.push(obstacle),
             }
