@@ -10,7 +10,10 @@ use std::{
 use kv_client::{prefix, transaction as txn};
 use kv_server::testing::TestCluster;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
-use tests::programs;
+use tests::{
+    cluster::{WAIT_LIMIT, wait_until},
+    programs,
+};
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},
     process::Command,
@@ -143,7 +146,12 @@ async fn status_fits_one_screen_and_uses_colours() {
     let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
     let mut cluster = TestCluster::start(3).await.unwrap();
     cluster.kill(3).await;
-    let colourful = run_on_terminal(&cluster, "status --wait 60s", ("TERM", "xterm")).await;
+    // Right after the kill, the last error may still be that of a connection that was reset.
+    let colourful = wait_until(WAIT_LIMIT, async || {
+        let output = run_on_terminal(&cluster, "status --wait 60s", ("TERM", "xterm")).await;
+        if output.contains("Connection refused") { Ok(output) } else { Err(output) }
+    });
+    let colourful = colourful.await.unwrap();
     assert!(fits(&colourful) && colourful.lines().count() < 12, "{colourful}");
     let line_of = |text| colourful.lines().find(|line| line.contains(text)).unwrap_or_default();
     assert!(line_of("Connection refused").contains("\x1b[38;5;1m"), "{colourful:?}");
