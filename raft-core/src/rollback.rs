@@ -41,6 +41,8 @@ pub(crate) enum RollbackBounds {
 pub(crate) struct DiscardGuard {
     is_on: bool,
     has_withheld: bool,
+    /// The last term in which it has withheld a discard since it was turned on.
+    withheld_in: Option<Term>,
 }
 
 impl Common {
@@ -57,7 +59,13 @@ impl Common {
     pub(crate) fn may_discard(&mut self) -> bool {
         let is_withheld = self.guard.is_on && self.log.last().index > LogIndex(0);
         self.guard.has_withheld |= is_withheld;
+        self.guard.withheld_in = is_withheld.then_some(self.term());
         !is_withheld
+    }
+
+    /// Returns whether the guard keeps the node from following its current leader.
+    pub(crate) fn is_withholding(&self) -> bool {
+        self.guard.withheld_in == Some(self.term())
     }
 
     pub(crate) fn is_rolled_back(&self) -> bool {
@@ -132,6 +140,9 @@ impl Raft {
     /// Turn it on while the leader may have been elected with the vote of a node whose storage was rolled back.
     pub const fn guard_log(&mut self, is_on: bool) {
         self.common.guard.is_on = is_on;
+        if !is_on {
+            self.common.guard.withheld_in = None;
+        }
     }
 
     /// Returns whether [the guard](Self::guard_log) has kept the node from discarding entries since the last call.

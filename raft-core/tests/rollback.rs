@@ -184,6 +184,29 @@ fn guarded_log_grows_but_loses_nothing() {
 }
 
 #[test]
+fn guarded_follower_does_not_make_its_leader_resend_at_once() {
+    let rejects = |raft: &mut Raft, entries: &[Entry]| {
+        let (prev, commit, entries) = (pos(3, 18), LogIndex(0), entries.into());
+        let (probe, sent_at, read) = (ProbeId(2), Micros(0), ReadSeq(0));
+        let effects =
+            receive(raft, Message::Append { prev, entries, commit, probe, sent_at, read });
+        effects.iter().any(|it| {
+            matches!(it, Effect::Send(Envelope { msg: Message::AppendReject { .. }, .. }))
+        })
+    };
+    let (mut raft, second) = (survivor(), [Entry { pos: pos(3, 19), body: Body::Noop }]);
+    raft.guard_log(true);
+    rejects(&mut raft, &[]);
+    perform(&mut raft, Input::Persisted { upto: raft_core::PersistSeq(1) });
+    assert!(rejects(&mut raft, &second), "nothing has been withheld yet");
+    receive(&mut raft, first_entry(18));
+    assert!(!rejects(&mut raft, &second), "it follows the append that was ignored");
+    assert!(rejects(&mut raft, &[]), "the leader's periodic check");
+    raft.guard_log(false);
+    assert!(rejects(&mut raft, &second), "the guard is off");
+}
+
+#[test]
 fn follower_remembers_what_its_leader_had_on_disk() {
     let mut raft = survivor();
     raft.enable_pair_quorums();

@@ -317,6 +317,11 @@ impl Common {
             |index, commit| FatalError::CommittedConflict { leader: from, term, index, commit };
         if prev.index > self.commit {
             if self.log.term_at(prev.index) != Some(prev.term) {
+                if self.is_withholding() && !entries.is_empty() {
+                    // A rejection would make the leader resend its window at once, which the guard would ignore again.
+                    // The leader's periodic check has no entries, and still finds the gap.
+                    return Ok(());
+                }
                 let hint = self.log.hint(prev);
                 let msg = Message::AppendReject { probe, hint, echo: sent_at, read };
                 self.outbox.send_after_ballot(from, term, msg);
