@@ -53,6 +53,7 @@ fn search_exercises_both_protocols_under_faults() {
         "kept leases",
         "compactions",
         "partitions",
+        "rounds with starved threads",
     ] {
         assert!(events.contains(event), "no {event} among {events:?}");
     }

@@ -16,6 +16,9 @@ use crate::{cluster::until, network::CLIENTS};
 
 const SECOND: Duration = Duration::from_secs(1);
 const WEEK: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// The longest times for which a starved thread runs, and waits.
+const TIME_SLICE: Duration = Duration::from_millis(1);
+const STARVATION: Duration = Duration::from_millis(80);
 /// The only node whose files are damaged, so that the others can repair it.
 const DAMAGED: u64 = 1;
 /// The threads that may wait for a disk.
@@ -43,6 +46,21 @@ pub(super) async fn inflict(world: &World<'_>) {
     }
     revive(world).await;
     world.phase.send_replace(Phase::Healed);
+}
+
+/// Lets the threads that read and apply run only now and then, as on a busy machine. That excuses no failure.
+///
+/// Their work otherwise takes no time, so other tasks would hardly ever see it half done.
+pub(super) async fn starve_threads(world: &World<'_>) {
+    let starve = async |threads: &'static str| {
+        while world.is_busy_after(TIME_SLICE).await {
+            let processes = world.cluster.ids().into_iter().map(|id| world.cluster.process(id));
+            let _pauses = Vec::from_iter(processes.map(|it| it.pause(Some(threads))));
+            sleep(up_to(STARVATION)).await;
+        }
+    };
+    world.count("rounds with starved threads");
+    join_all(["kv-apply", "kv-read", "kv-read-scan", BLOCKING_POOL].map(starve)).await;
 }
 
 async fn repeat(end: Instant, event: impl AsyncFn()) {

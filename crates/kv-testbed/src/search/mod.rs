@@ -123,6 +123,7 @@ async fn run_round(world: &World<'_>, round: u32, callers: &mut [traffic::Caller
     writers.extend(callers.iter_mut().map(|caller| caller.run(world).boxed_local()));
     writers.extend((0..plan.bulk_writers).map(|_| traffic::write_bulk(world).boxed_local()));
     writers.extend([leases::hold(world).boxed_local(), leases::keep(world).boxed_local()]);
+    writers.extend(plan.has_starved_threads.then(|| faults::starve_threads(world).boxed_local()));
     writers.extend(plan.has_counter.then(|| counter::contend(world, round).boxed_local()));
     writers.extend(plan.has_users.then(|| permissions::trespass(world).boxed_local()));
     writers.extend(plan.has_lock.then(|| locks::contend(world).boxed_local()));

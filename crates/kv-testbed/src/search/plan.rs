@@ -29,6 +29,7 @@ pub struct Plan {
     pub(super) disturbance: Disturbance,
     pub(super) links: Links,
     pub(super) sync_time: Duration,
+    pub(super) has_starved_threads: bool,
     /// Weeks pass between two rounds.
     pub(super) rounds: u32,
     pub(super) round_time: Duration,
@@ -99,6 +100,7 @@ impl Plan {
                 window: *random.pick(&[16 << 10, 64 << 10]),
             },
             sync_time: ms(*random.pick(&[0, 2, 20])),
+            has_starved_threads: random.chance(500),
             rounds,
             round_time: ms(random.between(4_000, 9_000)) / rounds,
             has_users,
