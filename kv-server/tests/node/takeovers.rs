@@ -1,8 +1,8 @@
 //! Takeovers, and the return of the lost nodes. The comments name the reports on other systems that a test stems from.
 
-use std::time::Duration;
+use std::{cell::Cell, time::Duration};
 
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use kv_client::{Client, ErrorKind, prefix};
 use kv_client_core::internals::Takeovers as _;
 use kv_test_client::{FrontEnd, Op, Session};
@@ -211,6 +211,30 @@ fn standby_that_returns_during_the_plan_is_not_left_out() {
         let (plan, ()) =
             tokio::join!(kv.plan_takeover(Vec::new()), return_during_survey(cluster, &[6]));
         assert_eq!(plan.unwrap().unwrap().voters, SECOND);
+    });
+}
+
+#[test]
+fn voter_in_a_crash_loop_does_not_hold_off_a_takeover() {
+    Secured::run(6, async |secured| {
+        let (cluster, kv) = (secured.cluster, secured.client("alice").with_timeout(MINUTE));
+        eventually(async || kv.cluster().switch(&FIRST).await).await;
+        cluster.converged().await;
+        // Every survey waits for these.
+        cluster.partition(&[1, 2]);
+        kill(cluster, &[1, 2]);
+        let is_over = Cell::new(false);
+        let crash_loop = async {
+            while !is_over.get() {
+                cluster.kill(3);
+                sleep(Duration::from_secs(1)).await;
+                cluster.restart(3).await;
+                sleep(Duration::from_millis(300)).await;
+            }
+        };
+        let takeover = try_take_over(&kv, &SECOND).inspect(|_| is_over.set(true));
+        tokio::join!(cluster.supervise(takeover), crash_loop).0.unwrap();
+        assert_eq!(voters(&kv).await, SECOND);
     });
 }
 
