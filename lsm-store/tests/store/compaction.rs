@@ -14,10 +14,10 @@ use lsm_store::{
     Position, SequenceNumber, Store, WriteBatch,
 };
 
+use crate::waiting::{TIMEOUT, wait_until};
+
 const DATA: PartitionId = PartitionId(0);
 const KEYS: u64 = 500;
-/// Generous enough for the slowest machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// More flushes than any test performs.
 const FLUSHES_MAX: usize = 1000;
 
@@ -73,15 +73,6 @@ fn check(store: &Store, last: u64) {
         assert_eq!(found, *expected, "key {k} after {last} writes");
     }
     store.verify().expect("verifies");
-}
-
-/// Polls until `done` returns true, and panics on timeout.
-fn wait_until(what: &str, done: impl Fn() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !done() {
-        assert!(Instant::now() < deadline, "{what}: not after {TIMEOUT:?}");
-        std::thread::yield_now();
-    }
 }
 
 fn table_write_fault() -> Fault {

@@ -3,13 +3,15 @@
 use std::ops::Bound::Unbounded;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lsm_store::vfs::{Fault, FaultKind, FaultWhen, MemVfs, OpSet, RealVfs, Vfs};
 use lsm_store::{
     Error, Executor, Keep, Op, Options, PartitionId, PartitionOptions, Position, SequenceNumber,
     Store,
 };
+
+use crate::waiting::wait_until;
 
 const DATA: PartitionId = PartitionId(0);
 const META: PartitionId = PartitionId(1);
@@ -358,10 +360,7 @@ fn writer_stalls_until_flushes_recover() {
         "{stalled}"
     );
     // On a busy machine, the flush thread may not run at all within this `stall_max`.
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while store.metrics().job_failures == 0 && Instant::now() < deadline {
-        std::thread::yield_now();
-    }
+    wait_until("a failed flush", || store.metrics().job_failures > 0);
     let failures = store.metrics().job_failures;
     assert!((1..100).contains(&failures), "tried a few times, not in a loop: {failures}");
     assert!(matches!(store.flush(), Err(Error::Stalled { .. })), "flush stalls too");
@@ -371,13 +370,13 @@ fn writer_stalls_until_flushes_recover() {
     while store.flush().is_err() {}
     put(&store, n, n, b"k", b"v");
     // A healthy flush can also take longer than this `stall_max`.
-    let flushed = loop {
-        match store.flush() {
-            Err(Error::Stalled { .. }) if Instant::now() < deadline => {}
-            flushed => break flushed.expect("flushes"),
+    wait_until("a flush", || match store.flush() {
+        Err(Error::Stalled { .. }) => false,
+        flushed => {
+            assert_eq!(flushed.expect("flushes").index, n, "continues");
+            true
         }
-    };
-    assert_eq!(flushed.index, n, "continues");
+    });
     assert!(store.metrics().stalls >= 1, "counted");
     store.close().expect("closes");
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use lsm_store::vfs::{MemVfs, Vfs, VfsFile, VfsLock};
 use lsm_store::{
@@ -14,10 +14,10 @@ use lsm_store::{
 };
 use parking_lot::{Condvar, Mutex};
 
+use crate::waiting::TIMEOUT;
+
 const P: PartitionId = PartitionId(0);
 const LOG: &str = "/db/wal";
-/// Only a failing test waits this long.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A call that changes the log's files or makes them durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

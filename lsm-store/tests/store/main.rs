@@ -45,6 +45,7 @@ mod stamp;
 mod standalone;
 mod survive;
 mod versions;
+mod waiting;
 mod wal;
 
 /// Returns the step size for sampling similar cases.
