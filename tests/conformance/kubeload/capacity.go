@@ -51,6 +51,11 @@ func capacity(program string, record results.Recorder) {
 	if filepath.Base(program) == "etcd" {
 		return
 	}
+	names := strings.Split(*steps, ",")
+	for i, name := range names {
+		expect(capacitySteps[name] != nil, fmt.Sprintf("-steps: there is no step %q", name))
+		expect(name != "restore" || slices.Contains(names[:i], "backup"), "-steps: restore needs backup before it")
+	}
 	largeCount := *keyCount / largeShare
 	largeSize := smallSize + max(0, int(*gigabytes*1e9)-*keyCount*(keySize+smallSize))/largeCount
 	t := &largeTrial{
@@ -70,7 +75,7 @@ func capacity(program string, record results.Recorder) {
 	t.client = t.Client((t.victim+1)%cluster.Size, (t.victim+2)%cluster.Size)
 	defer t.client.Close()
 	t.load = startTraffic(t.Cluster, t.client, 1000, append(slices.Repeat([]*resource{t.small}, largeShare-1), t.large)...)
-	for name := range strings.SplitSeq(*steps, ",") {
+	for _, name := range names {
 		capacitySteps[name](t)
 	}
 	t.load.finish()
