@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kv_net::{RequestMemory, Reservation};
-use kv_types::{Fault, Overload};
+use kv_types::{Fault, Overload, Threshold};
 use tokio::sync::{Mutex, MutexGuard};
 
 /// The budget is at most this fraction of the memory that the process may use; the engine and the log need the rest.
@@ -75,11 +75,13 @@ impl MemoryBudget {
         let cap = process_limit.and_then(|limit| usize::try_from(limit / PROCESS_DIVISOR).ok());
         let bytes = bytes.min(cap.unwrap_or(usize::MAX));
         let total = RequestMemory::new(bytes);
+        // A response waits for memory, whereas the other uses are rejected.
+        let responses = Threshold::new("response share", bytes - bytes / 8).at_least(1 << 10);
         Self {
             node,
             bodies: total.share(bytes / 2),
             streams: total.share(bytes / STREAMS_DIVISOR),
-            responses: total.share(bytes - bytes / 8),
+            responses: total.share(responses.get()),
             hashing: total.share(bytes / 4),
             total,
             large_response: Mutex::new(()),
