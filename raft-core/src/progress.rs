@@ -46,6 +46,8 @@ pub(crate) struct Progress {
     pub(crate) acked_read: ReadSeq,
     pub(crate) pair: Pair,
     pub(crate) flow: Flow,
+    /// The earliest time for the next check of the window. It outlasts the window, since a check can end that.
+    pub(crate) check_after: Micros,
     pub(crate) fetch: Fetch,
     /// True from the start of a snapshot fetch until the peer has caught up.
     pub(crate) is_restoring: bool,
@@ -135,8 +137,6 @@ pub(crate) struct Replicate {
     /// check is sent before the response to the last one arrives.
     pub(crate) check: Option<ProbeId>,
     pub(crate) check_due: bool,
-    /// The earliest time for the next check.
-    pub(crate) check_after: Micros,
 }
 
 /// An in-flight message that carries entries.
@@ -178,6 +178,7 @@ impl Progress {
             acked_read: ReadSeq(0),
             pair: Pair::NEW,
             flow: Flow::Probe(Probe { next, awaited: None, omit_entries: false }),
+            check_after: now,
             fetch: Fetch::Idle,
             is_restoring: false,
             receiving_at: now,
@@ -334,7 +335,7 @@ impl Progress {
         match &mut self.flow {
             Flow::Probe(probe) => {
                 if matched.next() >= probe.next {
-                    self.flow = Flow::Replicate(Replicate::after(matched, now));
+                    self.flow = Flow::Replicate(Replicate::after(matched));
                 } else {
                     probe.retry_if_lost(echo);
                 }
@@ -348,11 +349,11 @@ impl Progress {
                     window.check = None;
                 }
                 window.next = window.next.max(matched.next());
-                window.check_if_lost(echo, now);
+                window.check_due = window.is_overtaken_by(echo) && now >= self.check_after;
             }
             // The peer can be served from the log again, whether or not the snapshot arrived.
             Flow::Snapshot(_) if matched >= base => {
-                self.flow = Flow::Replicate(Replicate::after(matched, now));
+                self.flow = Flow::Replicate(Replicate::after(matched));
             }
             Flow::Snapshot(_) => {}
         }
@@ -530,14 +531,13 @@ impl Probe {
 
 impl Replicate {
     /// Creates an empty window that starts after `matched`.
-    const fn after(matched: LogIndex, now: Micros) -> Self {
+    const fn after(matched: LogIndex) -> Self {
         Self {
             next: matched.next(),
             inflight: VecDeque::new(),
             inflight_bytes: 0,
             check: None,
             check_due: false,
-            check_after: now,
         }
     }
 
@@ -547,8 +547,8 @@ impl Replicate {
             && (self.inflight_bytes < max_bytes || self.inflight.is_empty())
     }
 
-    fn check_if_lost(&mut self, echo: Micros, now: Micros) {
-        let overdue = self.inflight.front().is_some_and(|oldest| oldest.sent_at < echo);
-        self.check_due = overdue && now >= self.check_after;
+    /// Returns whether a message that was sent at `echo` is newer than the oldest one in flight.
+    fn is_overtaken_by(&self, echo: Micros) -> bool {
+        self.inflight.front().is_some_and(|oldest| oldest.sent_at < echo)
     }
 }

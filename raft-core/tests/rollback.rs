@@ -207,6 +207,36 @@ fn guarded_follower_does_not_make_its_leader_resend_at_once() {
 }
 
 #[test]
+fn reads_do_not_make_a_leader_resend_to_a_guarded_follower() {
+    let config = Config::default();
+    let mut cluster = Cluster::new(voters(3), &config, 17);
+    cluster.timeout(n(1));
+    run(&mut cluster, 100);
+    cluster.propose(n(1), vec![Bytes::from_static(b"uncommitted")]);
+    cluster.network.clear();
+    cluster.persist(n(1), usize::MAX);
+    cluster.crash(n(1), usize::MAX);
+    run(&mut cluster, 3_000);
+    let [leader] = cluster.leaders()[..] else { panic!("no leader") };
+    cluster.restart(n(1));
+    cluster.nodes[slot(n(1))].raft.as_mut().unwrap().guard_log(true);
+    cluster.keep_journal = true;
+    for _ in 0..500 {
+        cluster.read(leader);
+        run(&mut cluster, 1);
+    }
+    let resends = cluster.journal.iter().filter(|(_, effect)| {
+        matches!(effect, Effect::Send(Envelope { to, msg: Message::Append { entries, .. }, .. }) if *to == n(1) && !entries.is_empty())
+    });
+    let (resends, heartbeats) = (resends.count() as u128, 500 / config.heartbeat.as_millis());
+    // The first attempt, and one per heartbeat. Each has a probe and a window.
+    assert!((1..=2 * (1 + heartbeats)).contains(&resends), "{resends} in {heartbeats} heartbeats");
+    cluster.nodes[slot(n(1))].raft.as_mut().unwrap().guard_log(false);
+    run(&mut cluster, 300);
+    assert_eq!(cluster.status(n(1)).last, cluster.status(leader).last);
+}
+
+#[test]
 fn follower_remembers_what_its_leader_had_on_disk() {
     let mut raft = survivor();
     raft.enable_pair_quorums();

@@ -565,11 +565,10 @@ impl Sender<'_> {
         {
             let prev = common.log.position(window.next.prev());
             let id = self.append(common, peer, prev, None);
-            let heartbeat = common.config.heartbeat;
+            peer.check_after = common.now.after(common.config.heartbeat);
             if let Flow::Replicate(window) = &mut peer.flow {
                 window.check.get_or_insert(id);
                 window.check_due = false;
-                window.check_after = common.now.after(heartbeat);
             }
             sent = true;
         }
