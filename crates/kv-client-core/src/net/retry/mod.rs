@@ -258,6 +258,9 @@ pub(crate) async fn manage(
         call.attempt_limit = deadline.attempt;
     }
     call.run(|| request.clone()).await.map_err(|error| match error {
+        CallError::Failed(error) if error.effect() == Effect::Unknown => {
+            error.with_hint("it may still take effect, and it is safe to retry")
+        }
         CallError::Failed(error) => error,
         CallError::SessionExpired => call.final_error(),
     })
