@@ -223,18 +223,31 @@ fn voter_in_a_crash_loop_does_not_hold_off_a_takeover() {
         // Every survey waits for these.
         cluster.partition(&[1, 2]);
         kill(cluster, &[1, 2]);
-        let is_over = Cell::new(false);
+        let (is_over, began) = (Cell::new(false), Instant::now());
         let crash_loop = async {
             while !is_over.get() {
                 cluster.kill(3);
                 sleep(Duration::from_secs(1)).await;
                 cluster.restart(3).await;
-                sleep(Duration::from_millis(300)).await;
+                sleep(Duration::from_secs(2)).await;
             }
         };
         let takeover = try_take_over(&kv, &SECOND).inspect(|_| is_over.set(true));
         tokio::join!(cluster.supervise(takeover), crash_loop).0.unwrap();
+        assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
         assert_eq!(voters(&kv).await, SECOND);
+    });
+}
+
+#[test]
+fn takeover_that_times_out_says_how_to_continue() {
+    run(async |cluster, _kv| {
+        cluster.partition(&FIRST);
+        let kv = cluster.client_of(4);
+        let plan = kv.with_timeout(MINUTE).plan_takeover(Vec::new()).await.unwrap().unwrap();
+        let error = kv.with_timeout(Duration::from_secs(1)).take_over(&plan).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::OutcomeUnknown);
+        assert!(error.hint().contains("safe to retry"), "{error:?}");
     });
 }
 

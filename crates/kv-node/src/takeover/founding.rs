@@ -65,8 +65,9 @@ impl Takeovers {
         let source = choose_source(&survivors).map_err(Obstacle::Permanent)?;
         if source.id != self.local.id {
             return Err(Obstacle::Permanent(format!(
-                "the survivors have changed, and node {} would be the source: run the command again",
-                source.id
+                "the survivors have changed, and node {} would be the source: run the command again, which waits up to {} s for this attempt to expire",
+                source.id,
+                PLEDGE_TIME.as_secs()
             )));
         }
         self.leave(Transition::Found(

@@ -117,20 +117,25 @@ impl Takeovers {
         let (cluster, began) = (self.cluster.current(), Instant::now());
         let has_returned = |id| self.cluster.connected_since(id).is_some_and(|since| since > began);
         let others = cluster.membership().nodes().keys().copied().filter(|id| *id != self.local.id);
-        let others = join_all(Vec::from_iter(
-            others.map(|id| async move { (id, self.ask(id.get(), query).await) }),
-        ));
-        let (own, others) = tokio::join!(own, others);
+        let ask = |ids: Vec<NodeId>| {
+            join_all(ids.into_iter().map(|id| async move { (id, self.ask(id.get(), query).await) }))
+        };
+        let (own, replies) = tokio::join!(own, ask(others.collect()));
+        let mut replies = BTreeMap::from_iter(replies);
+        let missing = replies.iter().filter(|(_, it)| matches!(it, Err(Failure::Unreachable(_))));
+        let mut missing = Vec::from_iter(missing.map(|(id, _)| *id));
+        // A node may have started while the survey waited for others. Each gets one more query, in case it keeps restarting.
+        while let returned = Vec::from_iter(missing.extract_if(.., |id| has_returned(*id)))
+            && !returned.is_empty()
+        {
+            replies.extend(ask(returned).await);
+        }
         let (mut survey, mut obstacles) = (Survey::new(), Vec::new());
         for (id, reply) in
-            others.into_iter().chain([(self.local.id, own.map_err(Failure::Obstacle))])
+            replies.into_iter().chain([(self.local.id, own.map_err(Failure::Obstacle))])
         {
             match reply {
                 Ok(standing) => drop(survey.insert(id, Ok(standing))),
-                // It refused the query at once, and then started while the survey waited for others.
-                Err(Failure::Unreachable(_)) if has_returned(id) => {
-                    obstacles.push(Obstacle::Transient(format!("node {id} has just returned")))
-                }
                 Err(Failure::Unreachable(reason)) => drop(survey.insert(id, Err(reason))),
                 Err(Failure::Obstacle(obstacle)) => obstacles.push(obstacle),
             }
