@@ -216,27 +216,28 @@ fn standby_that_returns_during_the_plan_is_not_left_out() {
 
 #[test]
 fn voter_in_a_crash_loop_does_not_hold_off_a_takeover() {
-    Secured::run(6, async |secured| {
-        let (cluster, kv) = (secured.cluster, secured.client("alice").with_timeout(MINUTE));
-        eventually(async || kv.cluster().switch(&FIRST).await).await;
-        cluster.converged().await;
-        // Every survey waits for these.
-        cluster.partition(&[1, 2]);
-        kill(cluster, &[1, 2]);
-        let (is_over, began) = (Cell::new(false), Instant::now());
-        let crash_loop = async {
-            while !is_over.get() {
-                cluster.kill(3);
-                sleep(Duration::from_secs(1)).await;
-                cluster.restart(3).await;
-                sleep(Duration::from_secs(2)).await;
-            }
-        };
-        let takeover = try_take_over(&kv, &SECOND).inspect(|_| is_over.set(true));
-        tokio::join!(cluster.supervise(takeover), crash_loop).0.unwrap();
-        assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
-        assert_eq!(voters(&kv).await, SECOND);
-    });
+    // A survey takes 1.5 s, so the voter starts or crashes during most of them.
+    for (down_ms, up_ms) in [(100, 100), (600, 1_400), (1_000, 300), (1_000, 1_000), (1_000, 2_000)]
+    {
+        run(async |cluster, _kv| {
+            let kv = cluster.client_of(4).with_timeout(Duration::from_secs(10));
+            cluster.partition(&[1, 2]);
+            kill(cluster, &[1, 2]);
+            let is_over = Cell::new(false);
+            let crash_loop = async {
+                while !is_over.get() {
+                    cluster.kill(3);
+                    sleep(Duration::from_millis(down_ms)).await;
+                    cluster.restart(3).await;
+                    sleep(Duration::from_millis(up_ms)).await;
+                }
+            };
+            let takeover = try_take_over(&kv, &SECOND).inspect(|_| is_over.set(true));
+            let (result, ()) = tokio::join!(cluster.supervise(takeover), crash_loop);
+            result.unwrap_or_else(|it| panic!("down for {down_ms} ms, up for {up_ms} ms: {it}"));
+            assert_eq!(voters(&kv).await, SECOND);
+        });
+    }
 }
 
 #[test]

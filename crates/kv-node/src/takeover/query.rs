@@ -170,6 +170,22 @@ impl Takeovers {
     }
 
     pub(super) async fn exchange(&self, node: u64, query: &Query) -> Result<Vec<u8>, Failure> {
+        let mut io = self.reach(node).await?;
+        let exchange = async {
+            message::send(&mut io, query).await?;
+            message::receive_bytes(&mut io, REPLY_BYTES_MAX).await
+        };
+        let reply =
+            timeout(REPLY_TIMEOUT, exchange).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        if reply.is_err() {
+            // A node that has crashed meanwhile is as missing as one that was down from the start.
+            self.reach(node).await?;
+        }
+        reply.map_err(|error| Failure::no_reply(node, error))
+    }
+
+    /// Connects to a member at any of its addresses.
+    async fn reach(&self, node: u64) -> Result<Io, Failure> {
         let refused =
             |reason| Failure::Obstacle(Obstacle::Permanent(format!("node {node} {reason}")));
         let peer = NodeId::new(node).and_then(|id| self.cluster.current().peer(id).cloned());
@@ -178,21 +194,14 @@ impl Takeovers {
             peer.candidates().into_iter().map(|address| self.connect(peer.id, address)).collect();
         let connected = timeout(CONNECT_TIMEOUT, first_success(attempts)).await;
         let connected = connected.unwrap_or_else(|_elapsed| Err(vec!["timed out".to_owned()]));
-        let (mut io, theirs) =
-            connected.map_err(|reasons| Failure::Unreachable(reasons.join(", ")))?;
+        let (io, theirs) = connected.map_err(|reasons| Failure::Unreachable(reasons.join(", ")))?;
         if theirs.versions.highest < TAKEOVER_VERSION {
             return Err(refused(format!(
                 "runs release {}, which knows no takeover: upgrade or stop it",
                 theirs.release
             )));
         }
-        let exchange = async {
-            message::send(&mut io, query).await?;
-            message::receive_bytes(&mut io, REPLY_BYTES_MAX).await
-        };
-        let reply =
-            timeout(REPLY_TIMEOUT, exchange).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        reply.map_err(|error| Failure::no_reply(node, error))
+        Ok(io)
     }
 
     async fn connect(&self, node: NodeId, address: String) -> Result<(Io, Hello), String> {
