@@ -228,7 +228,11 @@ fn obsolete_files_are_paced_and_deleted_on_close() {
     let store = open(&vfs, Options { deletion_rate: 1, ..options() }, Executor::Threads);
     fill(&store, 1, 3000);
     store.compact_all().expect("compacts");
-    assert!(store.metrics().tables_removed + store.metrics().obsolete_files as u64 > 20, "many");
+    // A background thread may still hold the replaced tables.
+    wait_until("many obsolete files", || {
+        let metrics = store.metrics();
+        metrics.tables_removed + metrics.obsolete_files as u64 > 20
+    });
     wait_until("more than a few are not kept waiting", || store.metrics().obsolete_files <= 8);
     // Each flush wakes the deletion thread.
     for n in 3001..3003 {
