@@ -53,7 +53,13 @@ pub(super) async fn list(world: &World<'_>) -> Vec<Listing> {
         let result = match random().below(4) {
             0 => lister.pages().await,
             1 => lister.count().await,
-            2 => lister.cache().await,
+            // Filling it takes several pages, and it gives up if a compaction overtakes every attempt.
+            2 => lister.cache().await.or_else(|error| match error.oldest_revision() {
+                Some(oldest) if oldest <= world.ledger().compacted && lister.cache.is_none() => {
+                    Ok(())
+                }
+                _ => Err(error),
+            }),
             _ => {
                 lister.etcd_pages().await;
                 Ok(())

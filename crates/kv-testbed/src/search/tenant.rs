@@ -82,6 +82,8 @@ async fn hammer(world: &World<'_>, event: &'static str, request: impl AsyncFn() 
     let work = async || {
         loop {
             world.count(if request().await { event } else { "refusals of the tenant" });
+            // Before an automatic compaction removes the revision.
+            drop(world.ledger());
             sleep(PAUSE).await;
         }
     };
