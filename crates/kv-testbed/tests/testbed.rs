@@ -32,6 +32,22 @@ fn four_nodes_repeat_their_history_100_times() {
 }
 
 #[test]
+fn stop_of_a_node_with_many_clients_repeats_its_history() {
+    let stop = |seed| {
+        Setup::nodes(1).seed(seed).run(async |cluster| {
+            // More than the node lets into the run queue at once.
+            let clients = [(); 80].map(|()| cluster.client());
+            for kv in &clients {
+                kv.put("key", "value").await.unwrap();
+            }
+            cluster.stop(1).await;
+            fingerprint()
+        })
+    };
+    assert_eq!(BTreeSet::from([1; 3].map(stop)).len(), 1);
+}
+
+#[test]
 fn search_repeats_a_seed() {
     assert_eq!(search::run(0), search::run(0));
 }
@@ -64,6 +80,8 @@ fn search_exercises_both_protocols_under_faults() {
 fn search_passes_more_seeds() {
     for seed in 10..40 {
         println!("seed {seed}");
-        assert!(search::run(seed).counts["progress responses"] > 0);
+        let report = search::run(seed);
+        assert!(report.counts["progress responses"] > 0);
+        assert_eq!(report, search::run(seed), "the second run has another history");
     }
 }

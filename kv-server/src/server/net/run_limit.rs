@@ -51,7 +51,9 @@ impl RunLimit {
     }
 
     /// Drives `future` within the limit. The caller must poll or drop the result whenever its task is woken.
-    pub(crate) async fn run<F: Future>(&self, mut future: Pin<&mut F>) -> F::Output {
+    pub(crate) async fn run<F: Future>(&self, future: Pin<&mut F>) -> F::Output {
+        // The order of the wake-ups decides which futures get a permit, so a simulation has to choose it.
+        let mut future = pin!(kv_runtime::scheduled(future));
         let state = Mutex::new((State::Idle, Waker::noop().clone()));
         let membership = Membership(Arc::new(Member { limit: self.clone(), state }));
         let waker = Waker::from(Arc::clone(&membership.0));
