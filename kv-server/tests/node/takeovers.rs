@@ -241,6 +241,21 @@ fn voter_in_a_crash_loop_does_not_hold_off_a_takeover() {
 }
 
 #[test]
+fn last_check_is_repeated_if_it_has_waited_for_a_frozen_node() {
+    run(async |cluster, _kv| {
+        let kv = cluster.client_of(4).with_timeout(MINUTE);
+        cluster.partition(&FIRST);
+        let named = vec!["4".to_owned(), "5".to_owned()];
+        let (plan, began) = (kv.plan_takeover(named).await.unwrap().unwrap(), Instant::now());
+        let freeze = sleep(Duration::from_millis(200)).map(|()| cluster.process(6).pause(None));
+        let (result, _pause) = tokio::join!(cluster.supervise(kv.take_over(&plan)), freeze);
+        result.unwrap();
+        // The first check waits 15 s for the reply and 1.5 s for a connection. The second takes 1.5 s.
+        assert!((18..21).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+    });
+}
+
+#[test]
 fn takeover_that_times_out_says_how_to_continue() {
     run(async |cluster, _kv| {
         cluster.partition(&FIRST);

@@ -56,9 +56,16 @@ impl Takeovers {
     pub(super) async fn found(&self, voters: &[u64]) -> Result<(), Obstacle> {
         let voters =
             voters.iter().copied().filter_map(NodeId::new).chain([self.local.id]).collect();
+        let began = Instant::now();
         let Some(survey) = self.find_survivors(&voters, Some(self.local.id)).await? else {
             return Ok(());
         };
+        // The first replies are that old, and their pledges have to outlast the restart.
+        if began.elapsed() > PLEDGE_TIME / 2 {
+            return Err(Obstacle::Transient(
+                "the check of the survivors has taken too long".to_owned(),
+            ));
+        }
         let survivors = Vec::from_iter(survey.values().flatten());
         // If this is a retry, they may be restarting.
         check_survived(&survey, &voters).map_err(Obstacle::Transient)?;
