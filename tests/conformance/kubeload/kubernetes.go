@@ -177,8 +177,13 @@ func (r *run) readLoad(pods, leases *resource, created int64) {
 }
 
 func (r *run) manyWatches(leases *resource) {
+	defer r.watchEach(leases)()
+	r.measure("10k-watches", "ops/s cpu-us", workers, 20000, r.update(leases, workers))
+}
+
+// watchEach opens 10,000 watches of single keys, among them those of all leases. Until stop, only leases may be written.
+func (r *run) watchEach(leases *resource) (stop func()) {
 	watching, cancel := context.WithCancel(ctx)
-	defer cancel()
 	var seen atomic.Int64
 	for i := range 10000 {
 		responses := r.clients[i%cluster.Size].Watch(watching, leases.key(i))
@@ -188,9 +193,11 @@ func (r *run) manyWatches(leases *resource) {
 			}
 		}()
 	}
-	const total = 20000
-	r.measure("10k-watches", "ops/s cpu-us", workers, total, r.update(leases, workers))
-	awaitCount(&seen, total, "events of single keys are missing")
+	before := r.writes.Load()
+	return func() {
+		defer cancel()
+		awaitCount(&seen, r.writes.Load()-before, "events of single keys are missing")
+	}
 }
 
 // compact measures a compaction, and the disk usage 30 s later.

@@ -19,7 +19,7 @@ var (
 	podCount  = flag.Int("pods", 30000, "the number of pods")
 	podSize   = flag.Int("size", 4096, "the size of a pod in bytes")
 	rounds    = flag.Int("rounds", 1, "the number of runs of each store")
-	parts     = flag.String("parts", "kubernetes,sizes,incompressible,users", "what to run; also: capacity, catch-up, pauses, soak, swap, limits, training")
+	parts     = flag.String("parts", "kubernetes,sizes,incompressible,users", "what to run; also: turns, capacity, catch-up, pauses, soak, swap, limits, training")
 	alone     = flag.Bool("alone", false, "skip etcd and the previous release")
 	gigabytes = flag.Float64("gigabytes", 20, "the live data of the capacity part")
 	keyCount  = flag.Int("keys", 20_000_000, "the number of keys of the capacity part")
@@ -30,9 +30,22 @@ var (
 	profile   = flag.String("profile", "", "record the nodes with perf during these `rows`, into ROW.perf in $TMPDIR")
 )
 
-var scenarios = map[string]func(program string, record results.Recorder){
-	"kubernetes": kubernetes, "sizes": sizes, "incompressible": incompressible, "users": users, "capacity": capacity,
-	"catch-up": catchUp, "pauses": rarePauses, "soak": soak, "swap": swap, "limits": limits, "training": training,
+// A scenario measures all programs.
+type scenario func(programs []string, table *results.Table)
+
+var scenarios = map[string]scenario{
+	"kubernetes": each(kubernetes), "sizes": each(sizes), "incompressible": each(incompressible), "users": each(users),
+	"turns": takeTurns, "capacity": each(capacity), "catch-up": each(catchUp), "pauses": each(rarePauses), "soak": each(soak),
+	"swap": each(swap), "limits": each(limits), "training": each(training),
+}
+
+// each returns the scenario that measures one program after another.
+func each(measure func(program string, record results.Recorder)) scenario {
+	return func(programs []string, table *results.Table) {
+		for side, program := range programs {
+			measure(program, table.Recorder(side))
+		}
+	}
 }
 
 func usage(problem string) {
@@ -74,9 +87,7 @@ func main() {
 	var table results.Table
 	for range *rounds {
 		for _, name := range selected {
-			for side, program := range programs {
-				scenarios[name](program, table.Recorder(side))
-			}
+			scenarios[name](programs, &table)
 		}
 	}
 	table.Print()
