@@ -5,7 +5,7 @@ use std::{cell::Cell, sync::Arc, time::Duration};
 use futures::{FutureExt as _, future::join_all};
 use kv_client::{Client, Credentials};
 use kv_server::config::OperationsConfig;
-use kv_test_client::{FrontEnd, Op, Session};
+use kv_test_client::{FrontEnd, Op, Rejection, Session};
 use kv_testbed::{Cluster, Setup, eventually};
 use raft_rpc::Connector;
 use serde_json::Value;
@@ -89,13 +89,20 @@ impl Secured<'_> {
                 let mut session =
                     Session::connect(front_end, self.connector(), self.cluster.endpoint(id)).await;
                 session.login("alice", "alice").await.unwrap();
-                sessions.push(session);
+                sessions.push((front_end, session));
             }
         }
         let is_over = &Cell::new(false);
-        let clients = sessions.into_iter().map(async |mut session| {
+        let clients = sessions.into_iter().map(async |(front_end, mut session)| {
             while !is_over.get() {
-                session.run(Op::Put("busy", 1)).await.unwrap();
+                let mut written = session.run(Op::Put("busy", 1)).await;
+                // A native client itself repeats a write that a change of leader has overtaken. For the others, the node does.
+                if front_end == FrontEnd::Native
+                    && matches!(&written, Err(Rejection::Other(text)) if text.contains("leads no more"))
+                {
+                    written = session.run(Op::Put("busy", 1)).await;
+                }
+                written.unwrap();
                 session.run(Op::Get("busy")).await.unwrap();
                 sleep(Duration::from_millis(kv_runtime::entropy() % 400)).await;
             }
