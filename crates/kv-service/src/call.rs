@@ -98,7 +98,7 @@ impl<'a> Call<'a> {
                 // Wait for the local apply, so that the next request sees the new permissions. If this node cannot apply, as with a
                 // full disk, the client must still learn in time that the change is committed.
                 let until = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
-                drop(Box::pin(service.dispatcher.read_internal(ReadRequest::Members, until)).await);
+                drop(Box::pin(service.dispatcher.read_internal(ReadRequest::Barrier, until)).await);
             }
         }
         let timeout = || Err(Fault::Timeout { node: service.local.node() }).into();

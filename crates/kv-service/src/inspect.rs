@@ -151,7 +151,7 @@ impl Service {
         let (begun, mut retries) = (Instant::now(), Retries::default());
         let mut retry_until = begun + retry_time(timeout, true);
         loop {
-            let result = self.dispatcher.read_internal(ReadRequest::Members, begun + timeout).await;
+            let result = self.dispatcher.read_internal(ReadRequest::Barrier, begun + timeout).await;
             let attempt = Attempt {
                 node: self.local.id,
                 level: self.view.applied().level,

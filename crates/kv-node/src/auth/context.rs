@@ -329,6 +329,7 @@ impl AuthContext {
     pub fn check_read(&self, request: &ReadRequest) -> Result<(), Fault> {
         match request {
             _ if !self.is_enabled() => Ok(()),
+            ReadRequest::Barrier => Ok(()),
             ReadRequest::Get(get) => self.check(Need::Read(Keys::One(&get.key))),
             ReadRequest::Range(range) => self.check(Need::Read(Keys::Range(&range.range))),
             ReadRequest::Space(space) => self.check(Need::Read(Keys::Range(&space.range()))),

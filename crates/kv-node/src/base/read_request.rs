@@ -6,8 +6,11 @@ use bytes::Bytes;
 use kv_state::HistoryPin;
 use kv_types::{
     CompareKeys, Consistency, GetRequest, OrderedOperation, OrderedTransaction, RangeRequest,
-    SpaceRequest, WatchRequest,
+    Response, SpaceRequest, WatchRequest,
 };
+
+/// The response to a [`ReadRequest::Barrier`], which its caller ignores.
+pub(crate) const CAUGHT_UP: Response = Response::Value { revision: 0, found: None };
 
 /// A read of the applied state.
 #[derive(Clone, Debug)]
@@ -18,6 +21,8 @@ pub enum ReadRequest {
     Get(GetRequest),
     /// A range.
     Range(RangeRequest),
+    /// Nothing: the caller only waits until this node has caught up.
+    Barrier,
     /// The members of the cluster.
     Members,
     /// Users and roles.
@@ -53,6 +58,7 @@ impl ReadRequest {
             Self::Space(_) => true,
             Self::Get(_) | Self::LockKeys(Some(_)) | Self::RevisionAt(_) => false,
             Self::Members | Self::Access | Self::AccessBackup | Self::Backups => false,
+            Self::Barrier => false,
         }
     }
 
@@ -65,7 +71,7 @@ impl ReadRequest {
             | Self::Transaction(_, consistency) => *consistency,
             Self::Members | Self::Access | Self::AccessBackup => Consistency::Linearizable,
             Self::LockKeys(_) | Self::Stamps(_) | Self::RevisionAt(_) => Consistency::Linearizable,
-            Self::Backups | Self::Held(_) => Consistency::Linearizable,
+            Self::Barrier | Self::Backups | Self::Held(_) => Consistency::Linearizable,
             // A watch request carries its own position.
             Self::Changes(..) => Consistency::Stale { max_age_ms: None },
         }

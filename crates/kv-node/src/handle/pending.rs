@@ -357,9 +357,11 @@ impl ReadJob {
         self.requests.iter().any(|read| read.request.is_scan())
     }
 
-    /// Returns whether the caller reads the members in order to wait until this node has caught up.
+    /// Returns whether the caller only waits until this node has caught up. Clients do that by reading the members.
     pub(crate) fn is_barrier(&self) -> bool {
-        self.requests.iter().all(|read| matches!(read.request, ReadRequest::Members))
+        self.requests
+            .iter()
+            .all(|read| matches!(read.request, ReadRequest::Barrier | ReadRequest::Members))
     }
 
     /// Returns the user and the connection of the first read. The node's own reads count as one connection.

@@ -67,7 +67,7 @@ async fn attempt(monitor: &Monitor, client_port: u16) -> Result<(), Fault> {
         return Ok(());
     }
     // The local membership may be outdated.
-    dispatcher.read_internal(ReadRequest::Members, deadline).await?;
+    dispatcher.read_internal(ReadRequest::Barrier, deadline).await?;
     let membership = membership();
     if !is_configured && has_address(&membership) {
         return Ok(());

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Reads never block a network thread on the disk: reader threads serve them from bounded queues (`queues.rs`). No reader
-//! is woken before a read is ready, and the caller is woken once for all its reads. A single read of a key in memory is
-//! served inline, which is faster than waking a thread.
+//! is woken before a read is ready, and the caller is woken once for all its reads. A barrier, or a single read of a key in
+//! memory, is served inline, which is faster than waking a thread.
 //!
 //! Only the applier calls `ReadGate::publish`; the other methods can be called from any thread. The lock
 //! protects the wait lists, and is held for a few map operations.
@@ -22,7 +22,11 @@ use parking_lot::Mutex;
 use raft_core::LogIndex;
 use tokio::time::Instant;
 
-use crate::{base::read_request::ReadRequest, handle::pending::ReadJob, read::queues::ReadQueues};
+use crate::{
+    base::read_request::{CAUGHT_UP, ReadRequest},
+    handle::pending::ReadJob,
+    read::queues::ReadQueues,
+};
 
 /// Holds reads back until the state they need is applied.
 #[derive(Debug)]
@@ -102,9 +106,12 @@ impl ReadGate {
 
     /// Serves a single read inline if it needs no I/O. Otherwise returns the job.
     fn answer_from_memory(&self, job: ReadJob) -> Option<ReadJob> {
-        let Some(state) = self.state.as_ref().filter(|_| job.len() == 1) else { return Some(job) };
+        if job.len() != 1 {
+            return Some(job);
+        }
         job.execute(|request, _account| match request {
-            ReadRequest::Get(get) => Reads(state).get_in_memory(get),
+            ReadRequest::Barrier => Some(Ok(CAUGHT_UP)),
+            ReadRequest::Get(get) => Reads(self.state.as_ref()?).get_in_memory(get),
             ReadRequest::Range(_)
             | ReadRequest::Transaction(..)
             | ReadRequest::Members
@@ -237,16 +244,16 @@ mod tests {
             revision: None,
             consistency: Consistency::Linearizable,
         };
+        job_of(&Batch::new(1, 1), ReadRequest::Get(get), deadline)
+    }
+
+    fn job_of(batch: &Arc<Batch>, request: ReadRequest, deadline: Instant) -> ReadJob {
         let auth = Arc::new(AuthContext::new(
             1,
             &kv_state::access::LiveAccess::default(),
             Principal::Superuser,
         ));
-        ReadJob::new(
-            Batch::new(1, 1),
-            vec![Read { index: 0, request: ReadRequest::Get(get), auth }],
-            deadline,
-        )
+        ReadJob::new(Arc::clone(batch), vec![Read { index: 0, request, auth }], deadline)
     }
 
     fn applied(index: u64, revision: u64) -> Applied {
@@ -271,6 +278,16 @@ mod tests {
         assert_eq!(jobs.len(), 2, "the index is there, the revision is not");
         gate.publish(applied(7, 52));
         assert_eq!(jobs.len(), 3);
+    }
+
+    #[tokio::test]
+    async fn barrier_waits_for_its_index_but_needs_no_reader() {
+        let (gate, batch) = (gate(10), Batch::new(1, 1));
+        gate.when_applied(LogIndex(6), job_of(&batch, ReadRequest::Barrier, soon()));
+        assert_eq!(gate.waiting_reads(), 1);
+        gate.publish(applied(6, 50));
+        assert_eq!((gate.waiting_reads(), gate.queues.len()), (0, 0));
+        assert_eq!(batch.wait_until(soon()).await, [Some(Ok(CAUGHT_UP.into()))]);
     }
 
     #[test]

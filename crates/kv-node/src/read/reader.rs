@@ -8,7 +8,9 @@ use kv_types::{AdminResponse, Fault, Growing, Outcome, Overload, Response};
 use tokio::time::Instant;
 
 use crate::{
-    base::read_request::ReadRequest, cluster::ClusterHandle, handle::pending::ReadJob,
+    base::read_request::{CAUGHT_UP, ReadRequest},
+    cluster::ClusterHandle,
+    handle::pending::ReadJob,
     read::gate::ReadGate,
 };
 
@@ -88,6 +90,7 @@ impl Reader {
         until: std::time::Instant,
     ) -> Outcome<Response> {
         match request {
+            ReadRequest::Barrier => Ok(CAUGHT_UP),
             ReadRequest::Get(get) => Reads(&self.state).get(get),
             ReadRequest::Range(range) => Reads(&self.state).range_until(range, Some(until)),
             ReadRequest::Changes(request, pin) => {

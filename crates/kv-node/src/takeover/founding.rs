@@ -154,7 +154,7 @@ impl Takeovers {
     /// Returns whether a linearizable read succeeds. A standby remembers its last leader for good, so that proves nothing.
     pub(super) async fn reaches_leader(&self) -> bool {
         self.dispatcher
-            .read_internal(ReadRequest::Members, Instant::now() + CONNECT_TIMEOUT)
+            .read_internal(ReadRequest::Barrier, Instant::now() + CONNECT_TIMEOUT)
             .await
             .is_ok()
     }
