@@ -30,7 +30,8 @@ use parking_lot::RwLock;
 use crate::internal_key::Kind;
 use crate::types::{Op, Position};
 
-use arena::{LARGE_BYTES, NewValue};
+pub(crate) use arena::LARGE_BYTES;
+use arena::NewValue;
 pub use stretch::Stretch;
 use tree::Tree;
 

@@ -95,13 +95,21 @@ impl BlockBuilder {
 
     /// Encodes the block and empties the builder.
     pub(crate) fn finish(&mut self) -> Result<Vec<u8>> {
-        let raw = self.encode()?;
-        self.bytes.clear();
-        self.entries.clear();
+        let mut raw = Vec::new();
+        self.finish_into(&mut raw)?;
         Ok(raw)
     }
 
-    fn encode(&self) -> Result<Vec<u8>> {
+    /// Like [`finish`](Self::finish), but appends the block to `out`.
+    pub(crate) fn finish_into(&mut self, out: &mut Vec<u8>) -> Result<()> {
+        self.encode(out)?;
+        self.bytes.clear();
+        self.entries.clear();
+        Ok(())
+    }
+
+    fn encode(&self, raw: &mut Vec<u8>) -> Result<()> {
+        let start = raw.len();
         let prefix = match (self.entries.first(), self.entries.last()) {
             (Some(first), Some(last)) => {
                 let (first, last) = (self.key(first), self.key(last));
@@ -114,32 +122,32 @@ impl BlockBuilder {
         let base = self.entries.iter().map(|e| e.sequence).min().unwrap_or(0);
         // The estimate is an upper bound except for long varints and the 12 bytes per restart point.
         let restart_count = self.entries.len().div_ceil(self.restart_interval.max(1));
-        let mut raw = Vec::with_capacity(self.estimated_bytes() + 12 * restart_count);
-        raw.resize(HEADER_BYTES, 0);
+        raw.reserve(self.estimated_bytes() + 12 * restart_count);
+        raw.resize(start + HEADER_BYTES, 0);
         raw.extend_from_slice(prefix);
         let mut restarts: Vec<(u32, u64)> = Vec::with_capacity(restart_count);
         let mut previous: &[u8] = &[];
         for (i, entry) in self.entries.iter().enumerate() {
             let key = self.key(entry).get(prefix.len()..).unwrap_or_default();
             let shared = if i.is_multiple_of(self.restart_interval) {
-                restarts.push((length32(raw.len())?, head(key)));
+                restarts.push((length32(raw.len() - start)?, head(key)));
                 0
             } else {
                 shared_len(previous, key)
             };
             let suffix = key.get(shared..).unwrap_or_default();
             let value = self.value(entry);
-            put_varint(&mut raw, shared as u64);
-            put_varint(&mut raw, suffix.len() as u64);
-            put_varint(&mut raw, entry.sequence - base);
-            put_varint(&mut raw, ((value.len() as u64) << 3) | entry.kind as u64);
+            put_varint(raw, shared as u64);
+            put_varint(raw, suffix.len() as u64);
+            put_varint(raw, entry.sequence - base);
+            put_varint(raw, ((value.len() as u64) << 3) | entry.kind as u64);
             raw.extend_from_slice(suffix);
             raw.extend_from_slice(value);
             previous = key;
         }
-        let pad = raw.len().next_multiple_of(8) - raw.len();
+        let pad = start + (raw.len() - start).next_multiple_of(8) - raw.len();
         raw.resize(raw.len() + pad, 0);
-        let heads_offset = length32(raw.len())?;
+        let heads_offset = length32(raw.len() - start)?;
         for (_, head) in &restarts {
             raw.extend_from_slice(&head.to_le_bytes());
         }
@@ -167,10 +175,10 @@ impl BlockBuilder {
         let refers = self.entries.iter().any(|entry| entry.kind == Kind::Blob);
         header
             .push((pad << FLAG_PAD_SHIFT) | flag(wide, FLAG_WIDE) | flag(refers, FLAG_REFERENCES));
-        if let Some(place) = raw.first_chunk_mut::<HEADER_BYTES>() {
+        if let Some(place) = raw.get_mut(start..start + HEADER_BYTES) {
             place.copy_from_slice(&header);
         }
-        Ok(raw)
+        Ok(())
     }
 }
 

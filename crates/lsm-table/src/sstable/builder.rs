@@ -298,20 +298,22 @@ impl TableBuilder {
         }
         self.data_deletes = 0;
         self.properties.data_blocks += 1;
-        let raw = self.data.finish()?;
+        let start = self.buffer.len();
+        self.data.finish_into(&mut self.buffer)?;
+        let raw_len = self.buffer.len() - start;
         if let Some(keys) = &mut self.keys {
-            keys.count_data_block(raw.len());
+            keys.count_data_block(raw_len);
         }
         let is_futile = self.layout.role == Role::Blob
-            && raw.len() <= self.uncompressed_bytes_max
+            && raw_len <= self.uncompressed_bytes_max
             && self.uncompressed_run > INCOMPRESSIBLE_RUN
             && !self.uncompressed_run.is_multiple_of(INCOMPRESSIBLE_RUN);
         let codec = if is_futile { Codec::None } else { self.layout.codec };
-        let handle = self.write_block(&raw, BlockKind::Data, codec)?;
-        (self.uncompressed_run, self.uncompressed_bytes_max) = match handle.len < raw.len() as u64 {
+        let handle = self.seal_block(start, BlockKind::Data, codec)?;
+        (self.uncompressed_run, self.uncompressed_bytes_max) = match handle.len < raw_len as u64 {
             true => (0, 0),
             false => {
-                (self.uncompressed_run.wrapping_add(1), self.uncompressed_bytes_max.max(raw.len()))
+                (self.uncompressed_run.wrapping_add(1), self.uncompressed_bytes_max.max(raw_len))
             }
         };
         self.pending = Some(handle);
@@ -356,6 +358,14 @@ impl TableBuilder {
     }
 
     fn write_block(&mut self, raw: &[u8], kind: BlockKind, codec: Codec) -> Result<Handle> {
+        let start = self.buffer.len();
+        self.buffer.extend_from_slice(raw);
+        self.seal_block(start, kind, codec)
+    }
+
+    /// Compresses the block that fills the buffer from `start` on, if that pays, and appends its trailer.
+    fn seal_block(&mut self, start: usize, kind: BlockKind, codec: Codec) -> Result<Handle> {
+        let raw = &self.buffer[start..];
         if raw.len() > BLOCK_RAW_BYTES_MAX {
             return Err(Error::TooLarge {
                 what: "block",
@@ -369,26 +379,22 @@ impl TableBuilder {
             Codec::None => None,
         };
         // If compression saves less than an eighth, decompression costs more than it gains.
-        let (payload, codec) = match &compressed {
-            Some(small) if small.len() < raw.len() - raw.len() / 8 => {
-                (small.as_slice(), Codec::Lz4)
+        let codec = match compressed.filter(|small| small.len() < raw.len() - raw.len() / 8) {
+            Some(small) => {
+                self.buffer.truncate(start);
+                self.buffer.extend_from_slice(&small);
+                Codec::Lz4
             }
-            Some(_) | None => (raw, Codec::None),
+            None => Codec::None,
         };
-        let offset = self.written + self.buffer.len() as u64;
-        self.buffer.extend_from_slice(payload);
-        self.buffer.extend_from_slice(&trailer(
-            payload,
-            kind,
-            codec,
-            raw_len,
-            self.meta.uid,
-            offset,
-        ));
+        let payload = &self.buffer[start..];
+        let handle = Handle { offset: self.written + start as u64, len: payload.len() as u64 };
+        let trailer = trailer(payload, kind, codec, raw_len, self.meta.uid, handle.offset);
+        self.buffer.extend_from_slice(&trailer);
         if self.buffer.len() >= WRITE_BYTES {
             self.write_buffer()?;
         }
-        Ok(Handle { offset, len: payload.len() as u64 })
+        Ok(handle)
     }
 
     fn write_buffer(&mut self) -> Result<()> {

@@ -102,6 +102,9 @@ pub fn entry_digest(
     scratch.extend_from_slice(key);
     scratch.extend_from_slice(&sequence.to_le_bytes());
     scratch.push(kind as u8);
+    if value.len() >= crate::memtable::LARGE_BYTES {
+        return crate::checksum::hash_pair(scratch, value);
+    }
     scratch.extend_from_slice(value);
     crate::checksum::hash(scratch)
 }
