@@ -285,7 +285,7 @@ impl Levels {
                 true => Arc::clone(tables),
                 false => tables.iter().filter(|t| wanted(t)).cloned().collect(),
             };
-            if !tables.is_empty() {
+            if tables.iter().any(|table| reading.reaches(table.meta().min_sequence)) {
                 out.push(Source::Level(Box::new(LevelIter::new(tables, reading))));
             }
         }

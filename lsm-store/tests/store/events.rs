@@ -191,13 +191,13 @@ fn perf_counters_describe_a_call() {
     let missing = || store.get(PartitionId(0), b"secrets").expect("reads").is_some();
     assert_eq!(measure(missing), (false, Default::default()), "outside of all key ranges");
 
-    for index in 2..6 {
+    for index in 2..7 {
         put(&store, index);
     }
-    let view = store.view_at(PartitionId(0), SequenceNumber(1)).expect("in history");
+    let view = store.view_at(PartitionId(0), SequenceNumber(2)).expect("in history");
     let mut iter = view.iter(PartitionId(0), Unbounded, Unbounded).expect("iterates");
     let (found, counts) = measure(|| iter.seek_to_first().expect("seeks"));
-    assert!(found, "the first version");
+    assert!(found, "the second version");
     assert_eq!((counts.seeks, counts.versions_skipped), (2, 4), "{counts:?}");
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use lsm_store::vfs::{MemVfs, Vfs};
 use lsm_store::{
     Compression, Error, Executor, FillCache, IterOptions, Keep, Op, Options, PartitionId,
-    PartitionOptions, Position, SequenceNumber, Store,
+    PartitionOptions, Position, SequenceNumber, Store, perf,
 };
 
 const DATA: PartitionId = PartitionId(0);
@@ -280,4 +280,39 @@ fn scan_skips_tombstones_outside_its_bounds() {
         let took = vfs.calls() - before;
         assert!(took <= 12, "a range beside 9990 deletes took {took} reads");
     }
+}
+
+#[test]
+fn cost_of_a_past_listing_is_independent_of_the_history() {
+    const KEYS: u32 = 20;
+    const VERSIONS: u64 = 100;
+    let store = open(&Arc::new(MemVfs::new(1)));
+    let keys = Vec::from_iter((0..KEYS).map(key));
+    // The history lies in two tables and the memtable.
+    for version in 1..=3 * VERSIONS {
+        let value = [version.to_be_bytes(); 8].concat();
+        write(&store, &[&Vec::from_iter(keys.iter().map(|key| put(key, &value)))]);
+        if version == VERSIONS || version == 2 * VERSIONS {
+            store.flush().expect("flushes");
+        }
+    }
+    let list = |version: u64| {
+        let view = store.view_at(DATA, SequenceNumber(version)).expect("in history");
+        let mut iter = view.iter(DATA, Unbounded, Unbounded).expect("opens");
+        let ((), counts) = perf::measure(|| {
+            for key in &keys {
+                assert!(iter.next().expect("moves"), "at {version}");
+                assert_eq!(
+                    (iter.key(), &iter.value()[..8]),
+                    (&key[..], &version.to_be_bytes()[..])
+                );
+            }
+            assert!(!iter.next().expect("moves"), "at {version}");
+        });
+        counts
+    };
+    (1..=3 * VERSIONS).for_each(|version| _ = list(version));
+    let counts = list(VERSIONS / 2);
+    assert_eq!(counts.seeks, 1, "the newer table and the memtable are not searched");
+    assert!(counts.versions_skipped <= 3 * u64::from(KEYS), "{counts:?}");
 }

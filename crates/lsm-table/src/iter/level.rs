@@ -51,6 +51,11 @@ impl LevelIter {
         self.table.as_ref().is_some_and(TableIter::is_newest)
     }
 
+    /// See [`TableIter::is_in_long_history`].
+    pub(crate) fn is_in_long_history(&self) -> bool {
+        self.table.as_ref().is_some_and(TableIter::is_in_long_history)
+    }
+
     /// Opens the table at index `at`, unpositioned. Returns `None` if there is no such table or it lies entirely beyond
     /// the bound in the direction of iteration.
     fn open(&mut self, at: Option<usize>, backward: bool) -> Option<&mut TableIter> {

@@ -173,6 +173,15 @@ impl MergeIter {
         newest_of_source && !self.runner_up_has_key
     }
 
+    /// Returns whether the current key is known to have versions in another block, so that a seek passes them sooner than
+    /// steps. `false` is inconclusive.
+    pub fn is_in_long_history(&self) -> bool {
+        match self.child().map(|c| &c.source) {
+            Some(Source::Level(level)) => level.is_in_long_history(),
+            Some(Source::Mem(_)) | None => false,
+        }
+    }
+
     #[inline]
     fn child(&self) -> Option<&Child> {
         self.current.and_then(|i| self.children.get(i))

@@ -59,6 +59,11 @@ impl Reading {
         Self { fill, newest_at: Some(sequence), ..Self::versions_since(0) }
     }
 
+    /// Returns whether a source whose oldest entry has this sequence number may hold a needed one.
+    pub fn reaches(&self, oldest: u64) -> bool {
+        self.newest_at.is_none_or(|newest_at| oldest <= newest_at)
+    }
+
     /// Reads all versions from `since` on.
     pub const fn versions_since(since: u64) -> Self {
         Self {

@@ -84,6 +84,8 @@ pub struct Memtable {
     index: RwLock<Tree>,
     /// The index after the freeze, which leaves `index` empty.
     frozen: OnceLock<Tree>,
+    /// Set before the first entry is added.
+    min_sequence: OnceLock<u64>,
     /// A copy of the index's length for lock-free access; likewise `bytes`.
     entries: AtomicUsize,
     bytes: AtomicUsize,
@@ -93,6 +95,7 @@ impl Memtable {
     fn apply(&self, sequence: u64, ops: &[Op<'_>]) {
         let mut rest = ops;
         while !rest.is_empty() {
+            self.min_sequence.get_or_init(|| sequence);
             let small = rest.iter().take(INSERTS_PER_LOCK).take_while(|op| !is_large(op)).count();
             let (now, later) = rest.split_at(small.max(1));
             rest = later;
@@ -163,6 +166,11 @@ impl Memtable {
     /// Returns whether the memtable has no entries.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+
+    /// Returns the sequence number of the oldest entry, or `None` if the memtable is empty.
+    pub fn min_sequence(&self) -> Option<u64> {
+        self.min_sequence.get().copied()
     }
 
     /// Returns the sum of the digests of all entries, modulo 2^64.

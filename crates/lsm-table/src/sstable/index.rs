@@ -147,14 +147,18 @@ impl IndexPartition {
         self.compare(at, key).then(sequence.cmp(&own)).is_ge()
     }
 
+    /// Returns whether the last user key of a block has further versions in the next one. Only then does its separator
+    /// have a sequence number.
+    pub(crate) fn continues(&self, at: usize) -> bool {
+        self.sequences.get(at).is_some_and(|sequence| *sequence != 0)
+    }
+
     /// Returns whether a block holds only older versions of the user key that the previous block ends with.
     pub(crate) fn is_superseded(&self, at: usize) -> bool {
-        // A separator has a sequence number only if its user key continues in the next block.
-        let continues = |at: usize| self.sequences.get(at).is_some_and(|sequence| *sequence != 0);
-        continues(at)
+        self.continues(at)
             && at
                 .checked_sub(1)
-                .is_some_and(|before| continues(before) && self.keys.are_equal(before, at))
+                .is_some_and(|before| self.continues(before) && self.keys.are_equal(before, at))
     }
 
     /// Returns the nearest block from `at` on, in either direction, that is not [superseded](Self::is_superseded).

@@ -124,6 +124,15 @@ impl TableIter {
         self.data.is_newest()
     }
 
+    /// Returns whether steps would pass versions of the current key up to the end of the block, and beyond.
+    pub(crate) fn is_in_long_history(&self) -> bool {
+        let is_cut = |index: &IndexPartition| {
+            index.continues(self.at) && index.compare(self.at, self.key()).is_eq()
+        };
+        self.blocks == CacheKind::Data
+            && self.index.as_ref().is_some_and(|(_, index)| is_cut(index))
+    }
+
     pub fn seek_to_first(&mut self) -> Result<()> {
         self.data.invalidate();
         if !self.open_index(self.wanted_from(0))? {

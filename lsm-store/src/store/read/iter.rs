@@ -472,7 +472,7 @@ impl Iter {
             decided = passed;
             // Seek past a long run of versions of one key, but step over distinct keys.
             steps = if self.merge.repeats_key() { steps + 1 } else { 1 };
-            if steps < STEPS_BEFORE_SEEK {
+            if steps < STEPS_BEFORE_SEEK && !self.merge.is_in_long_history() {
                 self.merge.next()?;
                 continue;
             }

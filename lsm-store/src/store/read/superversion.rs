@@ -11,7 +11,7 @@ use lsm_table::iter::bounds::Bounds;
 use lsm_table::iter::mem::MemIter;
 use lsm_table::iter::merge::{MergeIter, Source};
 use lsm_table::iter::reading::Reading;
-use lsm_table::memtable::{MemFound, MemSet};
+use lsm_table::memtable::{MemFound, MemSet, Memtable};
 use lsm_table::perf::{self, Count};
 use lsm_table::read_metrics::ReadCount;
 use lsm_table::sstable::TableMeta;
@@ -184,11 +184,12 @@ impl SuperVersion {
         MergeIter::new(sources)
     }
 
-    /// Returns an iterator for each non-empty memtable of a partition, newest first.
+    /// Returns an iterator for each memtable of a partition with entries that `reading` may need, newest first.
     pub(crate) fn memtable_sources(&self, partition: usize, reading: Reading) -> Vec<Source> {
         let mut sources = Vec::new();
         for set in std::iter::once(&self.active).chain(self.frozen.iter().rev()) {
-            if set.table(partition).is_some_and(|t| !t.is_empty()) {
+            let oldest = set.table(partition).and_then(Memtable::min_sequence);
+            if oldest.is_some_and(|oldest| reading.reaches(oldest)) {
                 let mem = MemIter::new(Arc::clone(set), partition, reading);
                 sources.push(Source::Mem(mem));
             }
