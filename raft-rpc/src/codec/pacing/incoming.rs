@@ -9,6 +9,8 @@ use super::{HEADER_BYTES, KIND_ACK, KIND_FRAGMENT, KIND_PING, LENGTH_BYTES};
 
 /// The socket is not read while this much waits for the codec.
 const READY_BYTES_MAX: usize = 256 << 10;
+/// A smaller piece of a frame is copied, because it would keep a whole read buffer alive.
+const SHARED_BYTES_MIN: usize = 16 << 10;
 
 /// Something that has arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,13 +36,32 @@ enum Next {
     },
 }
 
+/// The fragments of a frame so far.
+#[derive(Debug, Default)]
+struct Partial {
+    pieces: Vec<BytesMut>,
+    /// The small pieces since the last large one.
+    tail: BytesMut,
+    bytes: usize,
+}
+
+impl Partial {
+    fn push(&mut self, piece: BytesMut) {
+        self.bytes += piece.len();
+        if piece.len() < SHARED_BYTES_MIN {
+            self.tail.extend_from_slice(&piece);
+        } else {
+            self.pieces.extend([std::mem::take(&mut self.tail), piece]);
+        }
+    }
+}
+
 /// The bytes that have been read from the socket, but not by the codec.
 #[derive(Debug)]
 pub(super) struct Incoming {
     pub(super) unparsed: BytesMut,
     next: Next,
-    /// The fragments of the current frame so far.
-    partial: BytesMut,
+    partial: Partial,
     ready: VecDeque<Bytes>,
     ready_bytes: usize,
     /// The offset to acknowledge.
@@ -53,7 +74,7 @@ impl Incoming {
         Self {
             unparsed: BytesMut::new(),
             next: Next::Header,
-            partial: BytesMut::new(),
+            partial: Partial::default(),
             ready: VecDeque::new(),
             ready_bytes: 0,
             received: 0,
@@ -70,8 +91,8 @@ impl Incoming {
     }
 
     /// Returns whether fragments are held that the codec has not seen.
-    pub(super) fn is_reassembling(&self) -> bool {
-        !self.partial.is_empty()
+    pub(super) const fn is_reassembling(&self) -> bool {
+        self.partial.bytes > 0
     }
 
     /// Returns whether a frame has arrived in part.
@@ -123,15 +144,16 @@ impl Incoming {
                 }
                 Next::Fragment { left, is_last } => {
                     let piece = self.take(left);
-                    self.partial.extend_from_slice(&piece);
-                    if piece.len() < left {
-                        self.next = Next::Fragment { left: left - piece.len(), is_last };
+                    let left = left - piece.len();
+                    self.partial.push(piece);
+                    if left > 0 {
+                        self.next = Next::Fragment { left, is_last };
                         return Ok(None);
                     }
                     self.next = Next::Header;
                     if is_last {
-                        let frame = std::mem::take(&mut self.partial);
-                        self.pass_on(frame);
+                        let Partial { pieces, tail, .. } = std::mem::take(&mut self.partial);
+                        pieces.into_iter().chain([tail]).for_each(|piece| self.pass_on(piece));
                         return Ok(Some(Arrival::Frame));
                     }
                 }
@@ -148,11 +170,11 @@ impl Incoming {
             (KIND_PING, 0) => Some(Arrival::Ping),
             (KIND_ACK, 0) => Some(Arrival::Ack(number)),
             (KIND_FRAGMENT, 0) => {
-                self.partial = BytesMut::new();
+                self.partial = Partial::default();
                 None
             }
             (KIND_FRAGMENT, _) => {
-                let total = number.saturating_add((self.partial.len() + payload) as u64);
+                let total = number.saturating_add((self.partial.bytes + payload) as u64);
                 let limit = self.max_frame_bytes;
                 if total.saturating_sub(LENGTH_BYTES as u64) > limit as u64 {
                     let text =
@@ -182,5 +204,39 @@ impl Incoming {
             self.ready_bytes += bytes.len();
             self.ready.push_back(bytes.freeze());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BufMut as _;
+
+    use super::*;
+
+    #[test]
+    fn fragments_of_any_size_are_reassembled_in_order() -> io::Result<()> {
+        let sizes = [1, SHARED_BYTES_MIN, SHARED_BYTES_MIN - 1, 7, 3 * SHARED_BYTES_MIN, 2];
+        let frame = Vec::from_iter((0..=250).cycle().take(sizes.iter().sum()));
+        let (mut stream, mut rest) = (Vec::new(), &*frame);
+        for size in sizes {
+            let piece = rest.split_off(..size).unwrap();
+            stream.put_u32_le((HEADER_BYTES + size).try_into().unwrap());
+            stream.put_u8(KIND_FRAGMENT);
+            stream.put_u64_le(rest.len() as u64);
+            stream.put_slice(piece);
+        }
+        for read_bytes in [1, 1000, 2 * SHARED_BYTES_MIN, stream.len()] {
+            let (mut incoming, mut arrivals) = (Incoming::new(1 << 20), Vec::new());
+            for read in stream.chunks(read_bytes) {
+                assert_eq!(incoming.ready_bytes(), 0, "an incomplete frame may yet be discarded");
+                incoming.unparsed.extend_from_slice(read);
+                arrivals.extend(incoming.parse()?);
+            }
+            assert_eq!(arrivals, [Arrival::Frame]);
+            let mut received = vec![0; incoming.ready_bytes()];
+            incoming.read(&mut ReadBuf::new(&mut received));
+            assert!(received == frame && !incoming.is_within_frame(), "reads of {read_bytes}");
+        }
+        Ok(())
     }
 }
