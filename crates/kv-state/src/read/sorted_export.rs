@@ -39,7 +39,8 @@ struct Source {
 }
 
 impl StateReader {
-    /// Sorts all keys. Blocks, and gives up once `is_wanted` returns `false`.
+    /// Sorts all keys. Blocks, and gives up once `is_wanted` returns `false`. The size of what `encode` returns may depend on
+    /// the length of a value, but not on its content.
     ///
     /// # Errors
     /// The store cannot be read, or the export is no longer wanted.
@@ -89,7 +90,7 @@ impl Source {
         wanted: impl Fn(&Position) -> bool,
         mut visit: impl FnMut(Record<'_>) -> bool,
     ) -> io::Result<()> {
-        let mut index = 0;
+        let (mut index, mut zeros) = (0, Bytes::new());
         let options = IterOptions::default().fill_cache(FillCache::Never);
         let scanned =
             compare::scan_with(&self.view, &KeyRange::prefix(""), options, |mut found| {
@@ -100,8 +101,17 @@ impl Source {
                     return Ok(true);
                 }
                 let key = Bytes::copy_from_slice(found.key());
-                let item = (self.encode)(found.row(true)?.key_value(key));
-                let is_whole = item.len() <= whole_bytes_max;
+                // A large value is read when it is visited. Until then, only its length matters.
+                let is_small = found.value_len <= whole_bytes_max;
+                let mut item = found.row(is_small)?.key_value(key);
+                if !is_small {
+                    if zeros.len() < found.value_len {
+                        zeros = vec![0; found.value_len.next_power_of_two()].into();
+                    }
+                    item.value = zeros.slice(..found.value_len);
+                }
+                let item = (self.encode)(item);
+                let is_whole = is_small && item.len() <= whole_bytes_max;
                 let payload = if is_whole { &item } else { found.key() };
                 Ok(visit(Record { position, size: item.len(), is_whole, payload }))
             });

@@ -8,9 +8,13 @@ fn encode(item: KeyValue) -> Vec<u8> {
 }
 
 fn filled(vfs: &MemVfs, keys: u64) -> StateReader {
+    filled_from(vfs, keys, 0)
+}
+
+fn filled_from(vfs: &MemVfs, keys: u64, value_bytes_min: u64) -> StateReader {
     let put = |number: u64| TransactionOperation::Put {
         key: format!("k{}", number * 7919 % keys).into(),
-        value: vec![b'v'; usize::try_from(number % 40).unwrap()].into(),
+        value: vec![b'v'; usize::try_from(value_bytes_min + number % 40).unwrap()].into(),
         lease: 0,
         return_previous: false,
     };
@@ -45,6 +49,20 @@ fn export_is_the_same_in_memory_on_disk_and_on_a_full_disk() {
         assert_eq!(found.len() as u64, keys);
         assert_eq!(found, Vec::from_iter(expected));
     }
+}
+
+#[test]
+fn export_reads_no_large_value_before_it_is_visited() {
+    let reader = filled_from(&MemVfs::new(1), 900, 2000);
+    reader.engine().flush().unwrap();
+    let (export, sort) =
+        lsm_store::perf::measure(|| reader.export_sorted(encode, || true).unwrap());
+    let check = |_place, size, item: &[u8]| {
+        assert!(item.len() == size && item.ends_with(&[b'v'; 2000]));
+        Ok(())
+    };
+    let ((), visit) = lsm_store::perf::measure(|| export.visit(true, check).unwrap());
+    assert!(sort.blocks_read < 100 && visit.blocks_read > 800, "{sort:?}, then {visit:?}");
 }
 
 #[test]
