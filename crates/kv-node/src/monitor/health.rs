@@ -91,6 +91,7 @@ impl Health {
         {
             return verdict.clone();
         }
+        // Unlike a barrier, this needs a reader thread, as the clients' reads do.
         let verdict = match self
             .monitor
             .dispatcher
