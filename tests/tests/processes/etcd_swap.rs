@@ -258,8 +258,9 @@ fn etcd_does_not_start_empty_on_a_directory_that_was_never_its_own() {
 #[ignore = "needs curl, etcd and etcdctl"]
 fn swap_does_not_lock_out_the_administrator() {
     let site = Site::new();
-    // etcd hashes while it applies the request, whose timeout grows with the election timeout.
-    let flags = "--bcrypt-cost 15 --election-timeout 20000";
+    // etcd hashes while it applies the request, whose timeout grows with the election timeout. With more than 128 ticks in
+    // that, it would drop some of those that it skips at startup, and could campaign too late.
+    let flags = "--bcrypt-cost 15 --election-timeout 20000 --heartbeat-interval 1000";
     let etcd = ready(site.spawn(Path::new("etcd"), "", 0, &[0], flags));
     site.sh("e 0 user add root:secret; e 0 role add root; e 0 user grant-role root root; e 0 auth enable; root 0 put a 1");
     stop(etcd);
