@@ -125,10 +125,13 @@ impl Credentials {
             let response = kv_runtime::select! {
                 biased;
                 response = &mut call => response,
-                // The response may have arrived just before the close.
-                _ended = &mut connection.dispatch => unconstrained(call)
-                    .now_or_never()
-                    .ok_or_else(|| Refused::Transient("it was closed".to_owned()))?,
+                ended = &mut connection.dispatch => {
+                    // The next attempt or the caller polls it again, which a finished future does not allow.
+                    connection.dispatch = Box::pin(std::future::ready(ended));
+                    // The response may have arrived just before the close.
+                    let response = unconstrained(call).now_or_never();
+                    response.ok_or_else(|| Refused::Transient("it was closed".to_owned()))?
+                }
             };
             match response {
                 Ok(Ok(Growing(logged_in))) => {
