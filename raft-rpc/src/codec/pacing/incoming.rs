@@ -9,8 +9,6 @@ use super::{HEADER_BYTES, KIND_ACK, KIND_FRAGMENT, KIND_PING, LENGTH_BYTES};
 
 /// The socket is not read while this much waits for the codec.
 const READY_BYTES_MAX: usize = 256 << 10;
-/// A smaller piece of a frame is copied, because it would keep a whole read buffer alive.
-const SHARED_BYTES_MIN: usize = 16 << 10;
 
 /// Something that has arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,32 +34,13 @@ enum Next {
     },
 }
 
-/// The fragments of a frame so far.
-#[derive(Debug, Default)]
-struct Partial {
-    pieces: Vec<BytesMut>,
-    /// The small pieces since the last large one.
-    tail: BytesMut,
-    bytes: usize,
-}
-
-impl Partial {
-    fn push(&mut self, piece: BytesMut) {
-        self.bytes += piece.len();
-        if piece.len() < SHARED_BYTES_MIN {
-            self.tail.extend_from_slice(&piece);
-        } else {
-            self.pieces.extend([std::mem::take(&mut self.tail), piece]);
-        }
-    }
-}
-
 /// The bytes that have been read from the socket, but not by the codec.
 #[derive(Debug)]
 pub(super) struct Incoming {
     pub(super) unparsed: BytesMut,
     next: Next,
-    partial: Partial,
+    /// The fragments of the current frame so far.
+    partial: BytesMut,
     ready: VecDeque<Bytes>,
     ready_bytes: usize,
     /// The offset to acknowledge.
@@ -74,7 +53,7 @@ impl Incoming {
         Self {
             unparsed: BytesMut::new(),
             next: Next::Header,
-            partial: Partial::default(),
+            partial: BytesMut::new(),
             ready: VecDeque::new(),
             ready_bytes: 0,
             received: 0,
@@ -91,8 +70,8 @@ impl Incoming {
     }
 
     /// Returns whether fragments are held that the codec has not seen.
-    pub(super) const fn is_reassembling(&self) -> bool {
-        self.partial.bytes > 0
+    pub(super) fn is_reassembling(&self) -> bool {
+        !self.partial.is_empty()
     }
 
     /// Returns whether a frame has arrived in part.
@@ -144,16 +123,15 @@ impl Incoming {
                 }
                 Next::Fragment { left, is_last } => {
                     let piece = self.take(left);
-                    let left = left - piece.len();
-                    self.partial.push(piece);
-                    if left > 0 {
-                        self.next = Next::Fragment { left, is_last };
+                    self.partial.extend_from_slice(&piece);
+                    if piece.len() < left {
+                        self.next = Next::Fragment { left: left - piece.len(), is_last };
                         return Ok(None);
                     }
                     self.next = Next::Header;
                     if is_last {
-                        let Partial { pieces, tail, .. } = std::mem::take(&mut self.partial);
-                        pieces.into_iter().chain([tail]).for_each(|piece| self.pass_on(piece));
+                        let frame = std::mem::take(&mut self.partial);
+                        self.pass_on(frame);
                         return Ok(Some(Arrival::Frame));
                     }
                 }
@@ -170,11 +148,11 @@ impl Incoming {
             (KIND_PING, 0) => Some(Arrival::Ping),
             (KIND_ACK, 0) => Some(Arrival::Ack(number)),
             (KIND_FRAGMENT, 0) => {
-                self.partial = Partial::default();
+                self.partial = BytesMut::new();
                 None
             }
             (KIND_FRAGMENT, _) => {
-                let total = number.saturating_add((self.partial.bytes + payload) as u64);
+                let total = number.saturating_add((self.partial.len() + payload) as u64);
                 let limit = self.max_frame_bytes;
                 if total.saturating_sub(LENGTH_BYTES as u64) > limit as u64 {
                     let text =
@@ -215,7 +193,7 @@ mod tests {
 
     #[test]
     fn fragments_of_any_size_are_reassembled_in_order() -> io::Result<()> {
-        let sizes = [1, SHARED_BYTES_MIN, SHARED_BYTES_MIN - 1, 7, 3 * SHARED_BYTES_MIN, 2];
+        let sizes = [1, 16 << 10, 7, 48 << 10, 2];
         let frame = Vec::from_iter((0..=250).cycle().take(sizes.iter().sum()));
         let (mut stream, mut rest) = (Vec::new(), &*frame);
         for size in sizes {
@@ -225,7 +203,7 @@ mod tests {
             stream.put_u64_le(rest.len() as u64);
             stream.put_slice(piece);
         }
-        for read_bytes in [1, 1000, 2 * SHARED_BYTES_MIN, stream.len()] {
+        for read_bytes in [1, 1000, 32 << 10, stream.len()] {
             let (mut incoming, mut arrivals) = (Incoming::new(1 << 20), Vec::new());
             for read in stream.chunks(read_bytes) {
                 assert_eq!(incoming.ready_bytes(), 0, "an incomplete frame may yet be discarded");
