@@ -10,7 +10,8 @@ use bytes::Bytes;
 use futures::future::join_all;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use kv_client::{
-    Client, ClientBuilder, Conditional, Consistency, Effect, Error, ErrorKind, Result, prefix,
+    Client, ClientBuilder, Conditional, Consistency, Credentials, Effect, Error, ErrorKind, Result,
+    prefix,
 };
 use raft_rpc::{Request, WireError};
 use tokio::sync::Semaphore;
@@ -492,6 +493,17 @@ async fn response_before_close_is_delivered() -> Result<()> {
     fake.script(1, [Act::ApplyAndClose]);
     assert_eq!(kv.put("key", "1").await?.revision, 2);
     assert_eq!(fake.contacted(), [1], "the write was not sent again");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn survives_close_with_the_response_to_a_login() -> Result<()> {
+    let fake = Fake::new(1);
+    let builder = builder(&fake, &[1]).await.credentials(Credentials::password("ci", "secret"));
+    let kv = builder.allow_plaintext_secrets(true).connect_lazily()?;
+    fake.script(1, [Act::LogInAndClose]);
+    kv.put("key", "1").await?;
+    assert_eq!((fake.logins(), fake.applied()), (2, 1));
     Ok(())
 }
 

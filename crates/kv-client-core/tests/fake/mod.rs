@@ -38,6 +38,8 @@ pub(crate) enum Act {
     ApplyAndCut,
     /// Applies the request, responds, and immediately closes the connection.
     ApplyAndClose,
+    /// Accepts a login, and immediately closes the connection.
+    LogInAndClose,
     /// Applies the request, then returns this error.
     ApplyAndFail(WireError),
     /// Waits for a permit, then proceeds normally.
@@ -475,6 +477,10 @@ impl Kv for Handler {
         _: Growing<Login>,
     ) -> Result<Growing<LoggedIn>, WireError> {
         self.fake.cluster.logins.fetch_add(1, Ordering::SeqCst);
+        let node = self.fake.node(self.id);
+        if node.script.lock().pop_front_if(|act| matches!(act, Act::LogInAndClose)).is_some() {
+            node.close.notify_waiters();
+        }
         Ok(Growing(LoggedIn::default()))
     }
 
@@ -507,6 +513,7 @@ impl Handler {
             | Act::Cut
             | Act::ApplyAndCut
             | Act::ApplyAndClose
+            | Act::LogInAndClose
             | Act::ApplyAndFail(_)
             | Act::Hold(_)
             | Act::Never => true,
@@ -522,6 +529,7 @@ impl Handler {
                 node.close.notify_waiters();
                 self.perform(request.request)
             }
+            Some(Act::LogInAndClose) => unreachable!("the client has not logged in"),
             Some(Act::ApplyAndFail(error)) => {
                 drop(self.perform(request.request));
                 Err(error)
