@@ -228,7 +228,7 @@ pub(crate) async fn administer(
         Ok(response) => Ok(response),
         Err(CallError::Failed(error)) if error.effect() == Effect::Unknown => {
             let hint = "`kvctl members list` shows whether it took effect; it is safe to retry";
-            Err(Error::new(error.kind(), error.effect(), error.to_string(), hint))
+            Err(error.with_hint(hint))
         }
         Err(CallError::Failed(error)) => Err(error),
         Err(CallError::SessionExpired) => Err(Error::new(
