@@ -53,13 +53,7 @@ pub(super) async fn list(world: &World<'_>) -> Vec<Listing> {
         let result = match random().below(4) {
             0 => lister.pages().await,
             1 => lister.count().await,
-            // Filling it takes several pages, and it gives up if a compaction overtakes every attempt.
-            2 => lister.cache().await.or_else(|error| match error.oldest_revision() {
-                Some(oldest) if oldest <= world.ledger().compacted && lister.cache.is_none() => {
-                    Ok(())
-                }
-                _ => Err(error),
-            }),
+            2 => lister.cache().await,
             _ => {
                 lister.etcd_pages().await;
                 Ok(())
@@ -141,7 +135,15 @@ impl Lister<'_> {
         let prefix = all_keys().start;
         let cache = match &self.cache {
             Some(cache) => cache,
-            None => self.cache.insert(self.kv.typed_with(&prefix, Text).cache().await?),
+            None => match self.kv.typed_with(&prefix, Text).cache().await {
+                // Filling it takes several pages, and it gives up if a compaction overtakes every attempt.
+                Err(error)
+                    if error.oldest_revision().is_some_and(|it| self.is_compacted(it - 1)) =>
+                {
+                    return Ok(());
+                }
+                filled => self.cache.insert(filled?),
+            },
         };
         let (oldest, snapshot) = match random().chance(500) {
             true => (self.world.acknowledged(Duration::ZERO), cache.sync().await?),
