@@ -3,9 +3,9 @@
 use std::{cell::Cell, sync::Arc, time::Duration};
 
 use futures::{FutureExt as _, future::join_all};
-use kv_client::{Client, Credentials};
+use kv_client::{Client, ClientBuilder, Credentials};
 use kv_server::config::OperationsConfig;
-use kv_test_client::{FrontEnd, Op, Rejection, Session};
+use kv_test_client::{FrontEnd, Op, Session};
 use kv_testbed::{Cluster, Setup, eventually};
 use raft_rpc::Connector;
 use serde_json::Value;
@@ -63,8 +63,12 @@ impl Secured<'_> {
 
     /// Returns a new client of all nodes.
     pub(crate) fn client(&self, user: &str) -> Client {
-        let builder = self.cluster.client_builder(&self.cluster.ids()).connector(self.connector());
-        builder.credentials(Credentials::password(user, user)).connect_lazily().unwrap()
+        self.builder(user, &self.cluster.ids()).connect_lazily().unwrap()
+    }
+
+    fn builder(&self, user: &str, nodes: &[u64]) -> ClientBuilder {
+        let builder = self.cluster.client_builder(nodes).connector(self.connector());
+        builder.credentials(Credentials::password(user, user))
     }
 
     pub(crate) fn endpoint(&self) -> String {
@@ -83,31 +87,34 @@ impl Secured<'_> {
 
     /// Runs `event` while every node serves writes and reads over each front end. None of them may fail.
     pub(crate) async fn while_busy<T>(&self, event: impl Future<Output = T>) -> T {
-        let mut sessions = Vec::new();
+        let (mut sessions, mut natives) = (Vec::new(), Vec::new());
         for id in self.cluster.ids() {
-            for front_end in FrontEnd::APIS {
+            // A native write that a change of leader overtakes is repeated by its client, and any other by its node.
+            natives.push(self.builder("alice", &[id]).discover(false).connect().await.unwrap());
+            for front_end in FrontEnd::APIS.into_iter().filter(|it| *it != FrontEnd::Native) {
                 let mut session =
                     Session::connect(front_end, self.connector(), self.cluster.endpoint(id)).await;
                 session.login("alice", "alice").await.unwrap();
-                sessions.push((front_end, session));
+                sessions.push(session);
             }
         }
         let is_over = &Cell::new(false);
-        let clients = sessions.into_iter().map(async |(front_end, mut session)| {
+        let pause = || sleep(Duration::from_millis(kv_runtime::entropy() % 400));
+        let natives = natives.into_iter().map(async |kv| {
             while !is_over.get() {
-                let mut written = session.run(Op::Put("busy", 1)).await;
-                // A native client itself repeats a write that a change of leader has overtaken. For the others, the node does.
-                if front_end == FrontEnd::Native
-                    && matches!(&written, Err(Rejection::Other(text)) if text.contains("leads no more"))
-                {
-                    written = session.run(Op::Put("busy", 1)).await;
-                }
-                written.unwrap();
-                session.run(Op::Get("busy")).await.unwrap();
-                sleep(Duration::from_millis(kv_runtime::entropy() % 400)).await;
+                kv.put("busy", "1").await.unwrap();
+                kv.get("busy").await.unwrap();
+                pause().await;
             }
         });
-        tokio::join!(event.inspect(|_| is_over.set(true)), join_all(clients)).0
+        let sessions = sessions.into_iter().map(async |mut session| {
+            while !is_over.get() {
+                session.run(Op::Put("busy", 1)).await.unwrap();
+                session.run(Op::Get("busy")).await.unwrap();
+                pause().await;
+            }
+        });
+        tokio::join!(event.inspect(|_| is_over.set(true)), join_all(natives), join_all(sessions)).0
     }
 
     /// Waits until a node's audit log has a record that `is_last` accepts, after the byte `offset`.
