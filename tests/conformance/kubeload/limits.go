@@ -29,11 +29,5 @@ func limits(program string, record results.Recorder) {
 		r.measure("", "", workers, *podCount, r.create(pods))
 		return func() { r.measure(row, "ops/s cpu-us", workers, 6000, r.update(pods, workers)) }
 	}
-	without, with := turn(free, "no-limits-update"), turn(limited, "limits-update")
-	for range 5 {
-		without()
-		with()
-		with()
-		without()
-	}
+	alternate(10, []func(){turn(free, "no-limits-update"), turn(limited, "limits-update")}, func(take func()) { take() })
 }

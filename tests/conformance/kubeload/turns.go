@@ -5,6 +5,7 @@ import (
 
 	etcd "go.etcd.io/etcd/client/v3"
 
+	"conformance/internal/cluster"
 	"conformance/internal/must"
 	"conformance/internal/results"
 )
@@ -13,6 +14,17 @@ import (
 type contender struct {
 	*run
 	pods, leases *resource
+}
+
+// alternate gives each side that many turns. It reverses their order each time, since a turn also pays for the background work
+// that the one before it has left.
+func alternate[S any](turns int, sides []S, turn func(S)) {
+	for range turns {
+		for _, side := range sides {
+			turn(side)
+		}
+		slices.Reverse(sides)
+	}
 }
 
 // takeTurns runs a cluster of every program at once, and measures them in short turns. The speed of a virtual machine drifts by
@@ -26,25 +38,19 @@ func takeTurns(programs []string, table *results.Table) {
 		c.measure("", "", workers, len(c.leases.revisions), c.create(c.leases))
 		all = append(all, c)
 	}
-	alternate := func(row, figures string, turns, workers, total int, op func(contender) operation) {
-		for range turns {
-			for _, c := range all {
-				c.measure("turns: "+row, figures, workers, total, op(c))
-			}
-			// A turn also pays for the background work that the one before it has left.
-			slices.Reverse(all)
-		}
+	compare := func(row, figures string, turns, workers, total int, op func(contender) operation) {
+		alternate(turns, all, func(c contender) { c.measure("turns: "+row, figures, workers, total, op(c)) })
 	}
 	heartbeat := func(c contender) operation { return c.update(c.leases, workers) }
-	alternate("update", "ops/s cpu-us", 50, workers, 1800, func(c contender) operation { return c.update(c.pods, workers) })
-	alternate("heartbeat", "ops/s cpu-us", 50, workers, 2000, heartbeat)
-	alternate("get", "ops/s cpu-us", 50, workers, 3000, func(c contender) operation { return c.get(c.pods) })
-	alternate("list", "p50-ms cpu-us", 12, 1, 1, func(c contender) operation { return c.relist(c.leases, c.pods) })
-	alternate("keys-only", "p50-ms", 20, 1, 3, func(c contender) operation {
+	compare("update", "ops/s cpu-us", 50, workers, 1800, func(c contender) operation { return c.update(c.pods, workers) })
+	compare("heartbeat", "ops/s cpu-us", 50, workers, 2000, heartbeat)
+	compare("get", "ops/s cpu-us", 50, workers, 3000, func(c contender) operation { return c.get(c.pods) })
+	compare("list", "p50-ms cpu-us", 4, 1, cluster.Size, func(c contender) operation { return c.relist(c.leases, c.pods) })
+	compare("keys-only", "p50-ms", 20, 1, 3, func(c contender) operation {
 		return func(_, n int) { must.Get(c.clients[n].Get(ctx, podPrefix, etcd.WithPrefix(), etcd.WithKeysOnly())) }
 	})
 	for _, c := range all {
 		defer c.watchEach(c.leases)()
 	}
-	alternate("10k-watches", "ops/s cpu-us", 50, workers, 2000, heartbeat)
+	compare("10k-watches", "ops/s cpu-us", 50, workers, 2000, heartbeat)
 }
