@@ -39,14 +39,14 @@ exec "$PROGRAMS/kv-server" "$@""#;
 /// A working directory, and an environment that points `kvctl` at the cluster.
 pub(crate) struct Shell {
     directory: TempDir,
-    environment: [(&'static str, String); 4],
+    environment: [(&'static str, String); 5],
 }
 
 impl Shell {
     pub(crate) fn new(addresses: &Addresses, programs: &Programs) -> Self {
         let directory = TempDir::new().unwrap();
         let at = |name: &str| directory.path().join(name);
-        for name in ["bin", "programs", "work"] {
+        for name in ["bin", "programs", "tmp", "work"] {
             fs::create_dir(at(name)).unwrap();
         }
         for (name, program, script) in
@@ -64,6 +64,7 @@ impl Shell {
         let environment = [
             ("PATH", format!("{}:{path}", at("bin").display())),
             ("PROGRAMS", at("programs").display().to_string()),
+            ("TMPDIR", at("tmp").display().to_string()),
             ("KVCTL_ENDPOINTS", addresses.endpoints()),
             ("BASE_PORT", addresses.base_port()),
         ];
