@@ -442,7 +442,7 @@ async fn slow_write_does_not_block_other_calls() -> Result<()> {
     let kv = client(&fake, &[1]).await;
     kv.put("key", "value").await?;
     let gate = Arc::new(Semaphore::new(0));
-    fake.script(1, [Act::Hold(Arc::clone(&gate))]);
+    fake.script(1, [Act::hold(Arc::clone(&gate))]);
     let held = tokio::spawn(kv.put("held", "value").into_future());
     tokio::task::yield_now().await;
     assert!(kv.get("key").await?.is_some(), "reads pass");

@@ -344,7 +344,7 @@ async fn pipe_responds_in_order_of_completion() {
         let mut pipe = Pipe::start(&at);
         pipe.send(r#"{"id":0,"op":"put","key":"session","value":"registered"}"#);
         pipe.response();
-        fake.script(1, [Act::Hold(Arc::clone(&gate))]);
+        fake.script(1, [Act::hold(Arc::clone(&gate))]);
         pipe.send(r#"{"id":1,"op":"put","key":"slow","value":"1"}"#);
         // Wait until the write has reached the node, so that it gets the scripted hold rather than the read.
         while fake.contacted().len() < 2 {

@@ -6,7 +6,8 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use kv_client::{Client, Consistency, Effect, ErrorKind, Result, WatchEvent, prefix};
-use kv_types::{Limit, LimitChange, Resource, Subject};
+use kv_testbed::until;
+use kv_types::{Fault, Limit, LimitChange, Resource, Subject};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
@@ -67,7 +68,7 @@ async fn write_waits_for_slow_leader() -> Result<()> {
     let kv = client(&fake, &[1, 2, 3]).await;
     kv.put("key", "1").await?;
     let disk = Arc::new(Semaphore::new(0));
-    fake.script(1, [Act::Hold(Arc::clone(&disk))]);
+    fake.script(1, [Act::hold(Arc::clone(&disk))]);
     let mut write = kv.put("key", "2").into_future();
     assert!(tokio::time::timeout(Duration::from_secs(4), &mut write).await.is_err());
     disk.add_permits(1);
@@ -179,6 +180,67 @@ fn success_of_an_overtaken_attempt_is_returned() {
         assert_eq!(written.previous.expect("the key existed").value, "1");
         Ok(())
     });
+}
+
+fn response_lost() -> Act {
+    let reason = "what was there before is compacted".to_owned();
+    Act::Fail(Fault::ResponseLost { node: 3, revision: 7, reason }.into())
+}
+
+/// Makes a write that is overtaken at nodes 1 and 2. Those act once node 3 has responded with `last`, as all do from then on.
+async fn overtake_twice(late: [Act; 2], last: Act) -> Result<u64> {
+    let (fake, gate) = (Fake::new(3), Arc::new(Semaphore::new(0)));
+    let kv = client(&fake, &[1, 2, 3]).await;
+    kv.put("key", "1").await?;
+    (1..=3).for_each(|node| fake.always(node, Some(last.clone())));
+    for (node, act) in (1..).zip(late) {
+        fake.script(node, [Act::After(Arc::clone(&gate), Box::new(act))]);
+    }
+    let elect = async {
+        for node in [2, 3] {
+            fake.lead(node);
+            until("the write moves on", async || fake.contacted().contains(&node)).await;
+        }
+        gate.add_permits(2);
+    };
+    Ok(tokio::join!(biased; kv.put("key", "2"), elect).0?.revision)
+}
+
+#[tokio::test(start_paused = true)]
+async fn success_of_either_of_two_overtaken_attempts_is_returned() {
+    for other in [response_lost(), Act::Cut, Act::Never] {
+        for late in [[Act::Apply, other.clone()], [other.clone(), Act::Apply]] {
+            assert_eq!(overtake_twice(late.clone(), response_lost()).await, Ok(3), "{late:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusal_is_definite_only_if_all_overtaken_attempts_are_refused() {
+    let refusal = Act::Fail(Fault::Compacted { requested: 1, oldest: 2 }.into());
+    let effect = async |late| overtake_twice(late, refusal.clone()).await.unwrap_err().effect();
+    assert_eq!(effect([refusal.clone(), refusal.clone()]).await, Effect::None);
+    for other in [response_lost(), Act::Cut, Act::Never] {
+        assert_eq!(effect([refusal.clone(), other.clone()]).await, Effect::Unknown, "{other:?}");
+        assert_eq!(effect([other.clone(), refusal.clone()]).await, Effect::Unknown, "{other:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_response_is_requested_from_one_more_node() -> Result<()> {
+    let fake = Fake::new(3);
+    let kv = client(&fake, &[1, 2, 3]).await;
+    fake.script(1, [response_lost()]);
+    kv.put("key", "1").await?;
+
+    (1..=3).for_each(|node| fake.always(node, Some(response_lost())));
+    fake.script(1, [Act::Cut]);
+    let began = Instant::now();
+    let error = kv.put("key", "2").await.expect_err("no node has the response");
+    assert_eq!((error.kind(), error.effect()), (ErrorKind::OutcomeUnknown, Effect::Unknown));
+    assert!(error.to_string().contains("applied at revision 7"), "{error}");
+    assert!(began.elapsed() < Duration::from_millis(100), "after {:?}", began.elapsed());
+    Ok(())
 }
 
 /// The outcome of the first attempt stays unknown, as it does when a switch demotes the leader.

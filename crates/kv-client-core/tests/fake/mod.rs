@@ -8,8 +8,11 @@
 mod store;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::Poll;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -42,12 +45,21 @@ pub(crate) enum Act {
     LogInAndClose,
     /// Applies the request, then returns this error.
     ApplyAndFail(WireError),
-    /// Waits for a permit, then proceeds normally.
-    Hold(Arc<Semaphore>),
+    /// Proceeds normally.
+    Apply,
+    /// Waits for a permit, then acts.
+    After(Arc<Semaphore>, Box<Self>),
     /// Acknowledges a write without storing it.
     Lie,
     /// Never responds.
     Never,
+}
+
+impl Act {
+    /// Waits for a permit, then proceeds normally.
+    pub(crate) fn hold(gate: Arc<Semaphore>) -> Self {
+        Self::After(gate, Box::new(Self::Apply))
+    }
 }
 
 /// A request that a node received.
@@ -395,8 +407,14 @@ impl Fake {
         let handler = Handler { fake: self.clone(), id };
         let overloaded = |_: &KvRequest| Some(KvResponse::Ping(()));
         let close = node.close.notified();
+        let mut serving = pin!(serve(transport, handler.serve(), 4096, overloaded, close));
+        // The second poll sees a handler's request to close, before the client can read the last response.
+        let serving = poll_fn(|cx| match serving.as_mut().poll(cx) {
+            Poll::Pending => serving.as_mut().poll(cx),
+            ended @ Poll::Ready(_) => ended,
+        });
         tokio::select! {
-            ended = serve(transport, handler.serve(), 4096, overloaded, close) => drop(ended),
+            ended = serving => drop(ended),
             () = cut => {}
         }
     }
@@ -506,7 +524,7 @@ impl Handler {
         let act =
             if is_registration(&request.request) { None } else { node.script.lock().pop_front() };
         let always = node.always.lock().clone();
-        match act.or(always.filter(|act| match act {
+        let act = act.or(always.filter(|act| match act {
             Act::Lie => is_put(&request.request),
             Act::Fail(WireError::SessionExpired { .. }) => !is_registration(&request.request),
             Act::Fail(_)
@@ -515,31 +533,37 @@ impl Handler {
             | Act::ApplyAndClose
             | Act::LogInAndClose
             | Act::ApplyAndFail(_)
-            | Act::Hold(_)
+            | Act::Apply
+            | Act::After(..)
             | Act::Never => true,
-        })) {
-            None => self.perform(request.request),
-            Some(Act::Fail(error)) => Err(error),
-            Some(Act::Cut) => self.cut().await,
-            Some(Act::ApplyAndCut) => {
-                drop(self.perform(request.request));
+        }));
+        self.act(act.unwrap_or(Act::Apply), request.request).await
+    }
+
+    async fn act(&self, act: Act, request: Request) -> Result<Response, WireError> {
+        match act {
+            Act::Apply => self.perform(request),
+            Act::Fail(error) => Err(error),
+            Act::Cut => self.cut().await,
+            Act::ApplyAndCut => {
+                drop(self.perform(request));
                 self.cut().await
             }
-            Some(Act::ApplyAndClose) => {
-                node.close.notify_waiters();
-                self.perform(request.request)
+            Act::ApplyAndClose => {
+                self.fake.node(self.id).close.notify_waiters();
+                self.perform(request)
             }
-            Some(Act::LogInAndClose) => unreachable!("the client has not logged in"),
-            Some(Act::ApplyAndFail(error)) => {
-                drop(self.perform(request.request));
+            Act::LogInAndClose => unreachable!("the client has not logged in"),
+            Act::ApplyAndFail(error) => {
+                drop(self.perform(request));
                 Err(error)
             }
-            Some(Act::Hold(gate)) => {
+            Act::After(gate, then) => {
                 gate.acquire().await.expect("never closed").forget();
-                self.perform(request.request)
+                Box::pin(self.act(*then, request)).await
             }
-            Some(Act::Lie) => Ok(Response::Written { revision: 2, previous: None }),
-            Some(Act::Never) => std::future::pending().await,
+            Act::Lie => Ok(Response::Written { revision: 2, previous: None }),
+            Act::Never => std::future::pending().await,
         }
     }
 

@@ -5,8 +5,8 @@
 //!
 //! Invariants
 //! 1. A write has the same tag in all attempts, so that it takes effect once.
-//! 2. Once the outcome of an attempt is unknown, only a response from the store can settle it: every later error has
-//!    the effect `Unknown`.
+//! 2. Once the outcome of an attempt is unknown, only a response from the store can settle it: until then, every error
+//!    has the effect `Unknown`.
 //! 3. No attempt starts after the deadline, and no pause extends beyond it.
 //!
 //! | outcome                         | effect                      | next step                              |
@@ -20,6 +20,7 @@
 //! | no leader                       | none                        | pause, then the next node              |
 //! | overloaded, or beyond a rate    | none                        | pause for the delay the node suggests  |
 //! | outcome unknown, storage error  | write: unknown              | the next node, same tag                |
+//! | applied, but the response lost  | unknown                     | one more node, then give up            |
 //! | session expired                 | none, or unknown if a retry | a new session, or give up              |
 //! | too large, bad input, …         | none                        | give up                                |
 //! | node too old for the request    | none                        | a newer node at once, or give up       |
@@ -328,8 +329,12 @@ struct Call<'a> {
     is_idempotent: bool,
     /// The first reason why the outcome of an attempt is unknown.
     unknown: Option<String>,
-    /// The response to an overtaken attempt, if nothing else is unknown.
-    overtaken: Option<oneshot::Receiver<WireResult>>,
+    /// The number of such attempts.
+    unsettled: u32,
+    /// The responses that overtaken attempts may still get: at most one for each change of leader.
+    overtaken: Vec<oneshot::Receiver<WireResult>>,
+    /// True if a node has applied the write, but could not build its response.
+    is_response_lost: bool,
     /// The failure of the last attempt.
     last: Failure,
     /// The [`Directory::cluster_number`] that the request is meant for.
@@ -366,7 +371,9 @@ impl<'a> Call<'a> {
             alone: false,
             is_idempotent: false,
             unknown: None,
-            overtaken: None,
+            unsettled: 0,
+            overtaken: Vec::new(),
+            is_response_lost: false,
             last: Failure::NoneYet,
             cluster: directory.cluster_number(),
         }
@@ -537,7 +544,19 @@ impl<'a> Call<'a> {
                 self.record_unknown(|| text);
                 self.fail_over(position)
             }
-            Fault::Storage { .. } | Fault::Recovering { .. } | Fault::ResponseLost { .. } => {
+            // Compacted history does not return, and each attempt adds an entry to the log.
+            Fault::ResponseLost { .. } if self.is_response_lost => {
+                let hint = "the write took effect, so do not repeat it; read the keys instead";
+                let error = Error::from_wire(&error, Effect::Unknown).with_hint(hint);
+                return Err(CallError::Failed(error));
+            }
+            // The history may be damaged on that node alone.
+            Fault::ResponseLost { .. } => {
+                self.record_unknown(|| error.to_string());
+                (self.is_response_lost, self.avoid) = (true, Some(position));
+                Next::Now
+            }
+            Fault::Storage { .. } | Fault::Recovering { .. } => {
                 let text = error.to_string();
                 self.record_unknown(|| text);
                 self.fail_over(position)
@@ -556,7 +575,6 @@ impl<'a> Call<'a> {
                     None if self.is_write => CallError::SessionExpired,
                     None => CallError::Failed(self.wire_error(&error)),
                     Some(_) => {
-                        self.record_unknown(String::new);
                         self.last = Failure::Wire(error);
                         CallError::Failed(self.final_error())
                     }
@@ -612,7 +630,7 @@ impl<'a> Call<'a> {
 
     fn record_unknown(&mut self, reason: impl FnOnce() -> String) {
         if self.is_write {
-            self.overtaken.take_if(|_| self.unknown.is_some());
+            self.unsettled += 1;
             self.unknown.get_or_insert_with(reason);
         }
     }

@@ -2,6 +2,7 @@
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use kv_types::{Consistency, Fault, ManageRequest, ManageResponse, Request, Response, Since as _};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -81,24 +82,33 @@ impl Retried for Request {
         let (reply, mut received) = oneshot::channel();
         let attempt = call.attempt(position, link, self, reply, &mut received).await;
         if call.is_write && matches!(attempt, Attempt::Overtaken { sent: true }) {
-            call.overtaken = Some(received);
+            call.overtaken.push(received);
         } else if let Attempt::Response(Err(error)) = &attempt
-            && let Some(earlier) = call
-                .overtaken
-                .take_if(|_| is_refusal(error) || matches!(error, Fault::ResponseLost { .. }))
+            && (is_refusal(error) || matches!(error, Fault::ResponseLost { .. }))
+            && let Some(response) = call.settle_overtaken().await
         {
-            // A former leader that is healthy has forwarded the write, and reports its outcome within the time of an attempt.
-            let wait = call.attempt_limit.unwrap_or_default().max(ATTEMPT_MIN);
-            let until = call.deadline.at.min(Instant::now() + wait);
-            match timeout_at(until, earlier).await {
-                Ok(Ok(Ok(response))) => return Attempt::Response(Ok(response)),
-                Ok(Ok(Err(first))) if is_refusal(&first) && is_refusal(error) => {
-                    call.unknown = None
-                }
-                Ok(_) | Err(_) => {}
-            }
+            return Attempt::Response(Ok(response));
         }
         attempt
+    }
+}
+
+impl Call<'_> {
+    /// Waits for the overtaken attempts, and returns the first success. If all are refused, they no longer count as unknown.
+    async fn settle_overtaken(&mut self) -> Option<Response> {
+        // A former leader that is healthy has forwarded the write, and reports its outcome within the time of an attempt.
+        let wait = self.attempt_limit.unwrap_or_default().max(ATTEMPT_MIN);
+        let until = self.deadline.at.min(Instant::now() + wait);
+        let mut responses = FuturesUnordered::from_iter(self.overtaken.drain(..));
+        while let Ok(Some(response)) = timeout_at(until, responses.next()).await {
+            match response {
+                Ok(Ok(response)) => return Some(response),
+                Ok(Err(error)) if is_refusal(&error) => self.unsettled -= 1,
+                Ok(Err(_)) | Err(_) => {}
+            }
+        }
+        self.unknown.take_if(|_| self.unsettled == 0);
+        None
     }
 }
 
