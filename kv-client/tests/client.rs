@@ -502,6 +502,9 @@ async fn survives_close_with_the_response_to_a_login() -> Result<()> {
     let builder = builder(&fake, &[1]).await.credentials(Credentials::password("ci", "secret"));
     let kv = builder.allow_plaintext_secrets(true).connect_lazily()?;
     fake.script(1, [Act::LogInAndClose]);
+    // The caller gives up, so no failed request tells the connection that it has ended.
+    assert!(kv.get("key").into_future().now_or_never().is_none());
+    kv_testbed::until("the login", async || fake.logins() == 1).await;
     kv.put("key", "1").await?;
     assert_eq!((fake.logins(), fake.applied()), (2, 1));
     Ok(())
