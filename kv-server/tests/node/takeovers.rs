@@ -499,6 +499,12 @@ fn old_voter_is_reported_although_the_cluster_has_reused_its_id() {
         };
         kill(cluster, &SECOND);
         add(&cluster.client_of(1)).await;
+        // Only its storage id tells this node from the later one.
+        until("all storage ids are recorded", async || {
+            let known = cluster.parts(1).cluster.current();
+            known.membership().nodes().values().all(|it| it.storage_id.is_some())
+        })
+        .await;
         kill(cluster, &[1, 2, 3, 7]);
         cluster.wipe(7);
         restart(cluster, &SECOND).await;
