@@ -232,15 +232,25 @@ async fn lost_response_is_requested_from_one_more_node() -> Result<()> {
     let kv = client(&fake, &[1, 2, 3]).await;
     fake.script(1, [response_lost()]);
     kv.put("key", "1").await?;
+    assert_eq!(fake.contacted(), [1, 2]);
 
     (1..=3).for_each(|node| fake.always(node, Some(response_lost())));
-    fake.script(1, [Act::Cut]);
-    let began = Instant::now();
     let error = kv.put("key", "2").await.expect_err("no node has the response");
     assert_eq!((error.kind(), error.effect()), (ErrorKind::OutcomeUnknown, Effect::Unknown));
-    assert!(error.to_string().contains("applied at revision 7"), "{error}");
-    assert!(began.elapsed() < Duration::from_millis(100), "after {:?}", began.elapsed());
+    assert!(error.hint().starts_with("read the key"), "its condition may have failed");
+    assert_eq!(fake.contacted(), [1, 2, 1, 2]);
     Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_response_is_reported_however_the_call_ends() {
+    let expired = Act::Fail(Fault::SessionExpired { session: 1 }.into());
+    for last in [response_lost(), expired, Act::Never] {
+        let fake = Fake::new(1);
+        fake.script(1, [Act::Cut, response_lost(), last]);
+        let error = client(&fake, &[1]).await.put("key", "1").await.unwrap_err();
+        assert!(error.to_string().contains("applied at revision 7"), "{error}");
+    }
 }
 
 /// The outcome of the first attempt stays unknown, as it does when a switch demotes the leader.

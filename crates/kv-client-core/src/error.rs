@@ -87,8 +87,8 @@ pub enum ErrorKind {
     Timeout,
     /// The nodes were overloaded until the deadline.
     Overloaded,
-    /// The write was sent, but whether it took effect could not be determined before the deadline, or it took effect and a
-    /// compaction has removed what its response would contain.
+    /// The write was sent, but whether it took effect could not be determined before the deadline, or a compaction has
+    /// removed what its response would contain.
     OutcomeUnknown,
     /// A key, a value or a request exceeds a limit.
     TooLarge,

@@ -105,7 +105,7 @@ pub enum Fault {
     QuotaExceeded {
         node: u64,
     },
-    /// The write took effect at `revision`, but no retry can obtain its response.
+    /// The write was executed at `revision`, but no retry can obtain its response. Its condition may have failed.
     ResponseLost {
         node: u64,
         revision: u64,

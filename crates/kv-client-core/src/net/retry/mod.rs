@@ -20,7 +20,7 @@
 //! | no leader                       | none                        | pause, then the next node              |
 //! | overloaded, or beyond a rate    | none                        | pause for the delay the node suggests  |
 //! | outcome unknown, storage error  | write: unknown              | the next node, same tag                |
-//! | applied, but the response lost  | unknown                     | one more node, then give up            |
+//! | executed, but the response lost | unknown                     | one more attempt, then give up         |
 //! | session expired                 | none, or unknown if a retry | a new session, or give up              |
 //! | too large, bad input, …         | none                        | give up                                |
 //! | node too old for the request    | none                        | a newer node at once, or give up       |
@@ -329,12 +329,12 @@ struct Call<'a> {
     is_idempotent: bool,
     /// The first reason why the outcome of an attempt is unknown.
     unknown: Option<String>,
-    /// The number of such attempts.
+    /// The number of attempts whose outcome is unknown.
     unsettled: u32,
     /// The responses that overtaken attempts may still get: at most one for each change of leader.
     overtaken: Vec<oneshot::Receiver<WireResult>>,
-    /// True if a node has applied the write, but could not build its response.
-    is_response_lost: bool,
+    /// A node's report that it has executed the write, but cannot build the response.
+    lost: Option<Fault>,
     /// The failure of the last attempt.
     last: Failure,
     /// The [`Directory::cluster_number`] that the request is meant for.
@@ -373,7 +373,7 @@ impl<'a> Call<'a> {
             unknown: None,
             unsettled: 0,
             overtaken: Vec::new(),
-            is_response_lost: false,
+            lost: None,
             last: Failure::NoneYet,
             cluster: directory.cluster_number(),
         }
@@ -544,16 +544,14 @@ impl<'a> Call<'a> {
                 self.record_unknown(|| text);
                 self.fail_over(position)
             }
-            // Compacted history does not return, and each attempt adds an entry to the log.
-            Fault::ResponseLost { .. } if self.is_response_lost => {
-                let hint = "the write took effect, so do not repeat it; read the keys instead";
-                let error = Error::from_wire(&error, Effect::Unknown).with_hint(hint);
-                return Err(CallError::Failed(error));
-            }
-            // The history may be damaged on that node alone.
             Fault::ResponseLost { .. } => {
                 self.record_unknown(|| error.to_string());
-                (self.is_response_lost, self.avoid) = (true, Some(position));
+                // One node may have failed to read its history. But compacted history does not return, and each attempt adds
+                // an entry to the log.
+                if self.lost.replace(error.clone()).is_some() {
+                    return Err(CallError::Failed(self.final_error()));
+                }
+                self.avoid = Some(position);
                 Next::Now
             }
             Fault::Storage { .. } | Fault::Recovering { .. } => {

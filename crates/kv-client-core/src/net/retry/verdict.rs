@@ -45,6 +45,9 @@ impl Call<'_> {
     }
 
     fn unknown_error(&self, reason: &str) -> Error {
+        if let Some(lost) = &self.lost {
+            return Error::from_wire(lost, Effect::Unknown);
+        }
         Error::new(
             ErrorKind::OutcomeUnknown,
             Effect::Unknown,
