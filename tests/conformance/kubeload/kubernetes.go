@@ -40,6 +40,20 @@ func kubernetes(program string, record results.Recorder) {
 	record("restart ms", r.Restart(2).Seconds()*1000)
 }
 
+// manyHeartbeats renews the leases of a thousand Kubernetes nodes, and of a million. The previous versions of those are in tables.
+func manyHeartbeats(program string, record results.Recorder) {
+	for _, nodes := range []int{1000, 1_000_000} {
+		func() {
+			r := start(program, record)
+			defer r.close()
+			leases := newResource(leasePrefix, nodes, 500, text)
+			r.measure("", "", workers, nodes, r.create(leases))
+			// Long enough to include the compactions that the renewals cause.
+			r.measure(fmt.Sprint("heartbeat-", nodes), "ops/s cpu-us p99-ms", workers, 1_000_000, r.update(leases, workers))
+		}()
+	}
+}
+
 // training exercises a program that is instrumented for profile-guided optimization, and lets it exit to write its profile.
 func training(program string, record results.Recorder) {
 	r := start(program, record)

@@ -19,7 +19,7 @@ var (
 	podCount  = flag.Int("pods", 30000, "the number of pods")
 	podSize   = flag.Int("size", 4096, "the size of a pod in bytes")
 	rounds    = flag.Int("rounds", 1, "the number of runs of each store")
-	parts     = flag.String("parts", "kubernetes,sizes,incompressible,users", "what to run; also: turns, capacity, catch-up, pauses, soak, swap, limits, training")
+	parts     = flag.String("parts", "kubernetes,sizes,incompressible,users", "what to run; also: turns, heartbeats, capacity, catch-up, pauses, soak, swap, limits, training")
 	alone     = flag.Bool("alone", false, "skip etcd and the previous release")
 	gigabytes = flag.Float64("gigabytes", 20, "the live data of the capacity part")
 	keyCount  = flag.Int("keys", 20_000_000, "the number of keys of the capacity part")
@@ -36,7 +36,7 @@ type scenario func(programs []string, table *results.Table)
 var scenarios = map[string]scenario{
 	"kubernetes": each(kubernetes), "sizes": each(sizes), "incompressible": each(incompressible), "users": each(users),
 	"turns": takeTurns, "capacity": each(capacity), "catch-up": each(catchUp), "pauses": each(rarePauses), "soak": each(soak),
-	"swap": each(swap), "limits": each(limits), "training": each(training),
+	"heartbeats": each(manyHeartbeats), "swap": each(swap), "limits": each(limits), "training": each(training),
 }
 
 // each returns the scenario that measures one program after another.
