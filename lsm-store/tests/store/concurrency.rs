@@ -12,6 +12,8 @@ use lsm_store::{
     SequenceNumber, Store, View, WriteBatch,
 };
 
+use crate::waiting::wait_until;
+
 /// Returns options small enough to keep flushes and compactions running constantly.
 fn options(partitions: &[(&str, Keep)]) -> Options {
     let partitions = partitions
@@ -117,6 +119,7 @@ fn concurrent_views_are_consistent() {
     assert!(checked.load(Ordering::Relaxed) > 100, "readers read");
     store.flush().expect("flushes");
     store.verify().expect("verifies");
+    wait_until("a compaction is done", || store.metrics().compactions > 0);
     let metrics = store.metrics();
     assert!(metrics.compactions > 0 && metrics.flushes > 3, "background work ran: {metrics:?}");
     assert_eq!(metrics.job_failures, 0, "without failures: {}", metrics.last_job_failure);
@@ -267,6 +270,7 @@ fn newest_reads_are_monotonic() {
         store.verify().expect("verifies");
     };
     check(&store);
+    wait_until("a compaction is done", || store.metrics().compactions > 0);
     let metrics = store.metrics();
     assert!(metrics.compactions > 0 && metrics.views == 0, "{metrics:?}");
     assert_eq!(metrics.job_failures, 0, "{}", metrics.last_job_failure);
