@@ -105,8 +105,6 @@ fn writes_do_not_wait_for_standbys() {
         let _stall = cluster.disk(4).stall();
         cluster.partition(&[5]);
         cluster.kill(6);
-        let after = time().await;
-        // The schedule alone makes a difference of up to 12 ms.
-        assert!(after < before + Duration::from_millis(20), "{after:?} instead of {before:?}");
+        assert!(time().await <= before);
     });
 }
