@@ -94,7 +94,7 @@ impl Retried for Request {
 }
 
 impl Call<'_> {
-    /// Waits for the overtaken attempts, and returns the first success. If all are refused, they no longer count as unknown.
+    /// Waits for the overtaken attempts, and returns the first success. An attempt that is refused has had no effect.
     async fn settle_overtaken(&mut self) -> Option<Response> {
         // A former leader that is healthy has forwarded the write, and reports its outcome within the time of an attempt.
         let wait = self.attempt_limit.unwrap_or_default().max(ATTEMPT_MIN);
