@@ -27,7 +27,7 @@ use tokio::{
 
 const MIB: usize = 1 << 20;
 /// The memory of an idle node, rounded up.
-const IDLE_BYTES: usize = 96 * MIB;
+pub(crate) const IDLE_BYTES: usize = 96 * MIB;
 const WATCH: &str = "etcdserverpb.Watch/Watch";
 const RESOURCE_EXHAUSTED: Option<i32> = Some(8);
 

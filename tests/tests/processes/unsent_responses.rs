@@ -1,6 +1,6 @@
 //! Nodes stay below twice `node.memory` however many large responses their clients request, and however slowly they read.
 
-use std::{fs, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, future::join_all, stream};
@@ -16,6 +16,7 @@ use raft_rpc::{
 };
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node, wait_until},
+    process::wait_for,
     programs,
 };
 use tokio::{
@@ -23,6 +24,8 @@ use tokio::{
     net::{TcpListener, TcpStream},
     task::JoinSet,
 };
+
+use crate::memory::{IDLE_BYTES, status_bytes};
 
 const MIB: usize = 1 << 20;
 const RESOURCE_EXHAUSTED: Option<i32> = Some(8);
@@ -37,13 +40,17 @@ async fn start(size: u16) -> Cluster {
 
 fn check_peak(cluster: &Cluster, load: &str) {
     for id in cluster.ids() {
-        let status =
-            fs::read_to_string(format!("/proc/{}/status", cluster.process(id).id())).unwrap();
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-        let peak = peak.trim_end_matches("kB").trim().parse::<usize>().unwrap() >> 10;
+        let peak = status_bytes(cluster, id.get(), "VmHWM:") / MIB;
         println!("{load}: node {id} took {peak} MiB");
         assert!(peak < 256, "{load}: node {id} took {peak} MiB");
     }
+}
+
+/// Waits until a node has returned the memory of a load to the kernel. The allocator keeps free memory for a second, which would
+/// count towards the peak of the next load.
+fn wait_for_release(cluster: &Cluster, id: NodeId) {
+    let heap = || status_bytes(cluster, id.get(), "RssAnon:");
+    wait_for("the heap to shrink", || (heap() < IDLE_BYTES).then_some(()));
 }
 
 /// Waits until the memory that a node has reserved for clients satisfies a condition.
@@ -290,6 +297,7 @@ async fn clients_that_do_not_read_hold_up_only_large_responses() {
         check_peak(&cluster, &format!("{stalled:?}"));
         clients.shutdown().await;
         wait_for_reserved(&cluster, node(1), |bytes| bytes == 0).await;
+        wait_for_release(&cluster, node(1));
     }
 }
 
