@@ -55,9 +55,9 @@ func main() {
 		}
 	}
 	var table results.Table
-	for range *rounds {
+	for round := range *rounds {
 		for _, name := range selected {
-			for side, program := range programs {
+			for side, program := range results.Rotated(programs, round) {
 				t := start(program, 21000+100*side, table.Recorder(side))
 				scenarios[name](t)
 				t.Close()

@@ -7,6 +7,7 @@ package main
 import (
 	"flag"
 	"fmt"
+	"iter"
 	"os"
 	"runtime/debug"
 	"strings"
@@ -31,7 +32,7 @@ var (
 )
 
 // A scenario measures all programs.
-type scenario func(programs []string, table *results.Table)
+type scenario func(programs iter.Seq2[int, string], table *results.Table)
 
 var scenarios = map[string]scenario{
 	"kubernetes": each(kubernetes), "sizes": each(sizes), "incompressible": each(incompressible), "users": each(users),
@@ -41,7 +42,7 @@ var scenarios = map[string]scenario{
 
 // each returns the scenario that measures one program after another.
 func each(measure func(program string, record results.Recorder)) scenario {
-	return func(programs []string, table *results.Table) {
+	return func(programs iter.Seq2[int, string], table *results.Table) {
 		for side, program := range programs {
 			measure(program, table.Recorder(side))
 		}
@@ -85,9 +86,9 @@ func main() {
 	}
 	debug.SetGCPercent(400)
 	var table results.Table
-	for range *rounds {
+	for round := range *rounds {
 		for _, name := range selected {
-			scenarios[name](programs, &table)
+			scenarios[name](results.Rotated(programs, round), &table)
 		}
 	}
 	table.Print()

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"iter"
 	"slices"
 
 	etcd "go.etcd.io/etcd/client/v3"
@@ -29,7 +30,7 @@ func alternate[S any](turns int, sides []S, turn func(S)) {
 
 // takeTurns runs a cluster of every program at once, and measures them in short turns. The speed of a virtual machine drifts by
 // more than 10 % within a round of the other parts, which would hide a slowdown of that size.
-func takeTurns(programs []string, table *results.Table) {
+func takeTurns(programs iter.Seq2[int, string], table *results.Table) {
 	var all []contender
 	for side, program := range programs {
 		c := contender{startAt(port+100*side, program, table.Recorder(side)), newPods(text), newResource(leasePrefix, 1000, 500, text)}

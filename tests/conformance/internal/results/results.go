@@ -3,6 +3,7 @@ package results
 
 import (
 	"fmt"
+	"iter"
 	"math"
 	"os"
 	"slices"
@@ -16,6 +17,18 @@ type Recorder func(row string, value float64)
 type Table struct {
 	Rows    []string
 	samples [3]map[string][]float64
+}
+
+// Rotated yields the programs with their sides. Each round begins with another one, since a run also pays for what the one before
+// it has left to the kernel and the disk.
+func Rotated(programs []string, round int) iter.Seq2[int, string] {
+	return func(yield func(int, string) bool) {
+		for i := range programs {
+			if side := (round + i) % len(programs); !yield(side, programs[side]) {
+				return
+			}
+		}
+	}
 }
 
 // Recorder returns the recorder of program 0, 1 or 2.
