@@ -59,9 +59,9 @@ impl Shell {
     }
 }
 
-/// Returns a script that runs `command` on a terminal, and types `input`.
+/// Returns a script that runs `command` on a terminal, and types `input`. `script` waits two seconds for input that is not read.
 fn on_terminal(command: &str, input: &str) -> String {
-    format!("echo {input} | script -qec '{command}' /dev/null")
+    format!("printf '{input}' | script -qec '{command}' /dev/null")
 }
 
 #[test]
@@ -150,9 +150,9 @@ fn auth_enable_prompts_for_the_password() {
         shell.run(ADD_ALICE, 0).await;
         shell.expect("kvctl --user alice auth enable", 2, "--user needs a password").await;
         for command in ["kvctl --user alice auth enable", "kvctl auth enable"] {
-            shell.expect(&on_terminal(command, "wrong"), 4, "the password is wrong").await;
+            shell.expect(&on_terminal(command, "wrong\n"), 4, "the password is wrong").await;
             shell.run("kvctl get key", 1).await;
-            shell.expect(&on_terminal(command, "secret"), 0, "Password of alice").await;
+            shell.expect(&on_terminal(command, "secret\n"), 0, "Password of alice").await;
             shell.run("kvctl get key", 4).await;
             shell.run(&format!("{AS_ALICE} auth disable --yes"), 0).await;
         }

@@ -1,7 +1,7 @@
 //! A cluster of real processes on loopback, each with its own data directory, for the integration tests.
 //!
-//! Nothing here sleeps for a fixed time: every wait polls the nodes for a condition, with a generous timeout. Only a
-//! few clusters per test binary run concurrently, so that CPU contention does not cause spurious elections. When a test
+//! Nothing here sleeps for a fixed time: every wait polls the nodes for a condition, with a generous timeout. The
+//! number of concurrent clusters is limited, so that CPU contention does not cause spurious elections. When a test
 //! fails, the tail of each node's log is printed.
 
 mod command_line;
@@ -48,8 +48,8 @@ pub const WAIT_LIMIT: Duration = Duration::from_secs(30);
 /// The number of log lines per node that a failed test prints.
 const LOG_TAIL_LINES: usize = 40;
 
-/// Limits the number of concurrent clusters. Clusters are mostly idle, so it takes four to saturate two cores.
-static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(4);
+/// Limits the number of concurrent clusters. Clusters are mostly idle, so it takes twelve to saturate two cores.
+static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(12);
 
 /// A node's port and files, and its process while it runs.
 #[derive(Debug)]

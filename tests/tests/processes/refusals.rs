@@ -176,14 +176,14 @@ async fn garbage_closes_only_its_connection() {
         *byte = state.to_le_bytes()[0];
     }
     let huge = [u32::MAX.to_be_bytes(), u32::MAX.to_le_bytes()].concat();
+    let mut senders = tokio::task::JoinSet::new();
     for address in [cluster.endpoint(node(1)), cluster.peer_address(node(1))] {
         for bytes in [&garbage[..], &huge[..], b"get / http/1.1\r\nhost: x\r\n\r\n", b"\0"] {
             let (address, bytes) = (address.clone(), bytes.to_vec());
-            tokio::task::spawn_blocking(move || send_and_await_close(&address, &bytes))
-                .await
-                .unwrap();
+            senders.spawn_blocking(move || send_and_await_close(&address, &bytes));
         }
     }
+    senders.join_all().await;
     let client = cluster.client_of(node(1)).await;
     client.put("still", "here").await.unwrap();
     let after = cluster.status_of(node(1)).await;

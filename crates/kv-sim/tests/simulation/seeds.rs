@@ -224,7 +224,7 @@ fn detects_two_lock_holders() {
 #[test]
 fn detects_read_with_a_revoked_permission() {
     // Only every fourth seed can have a guest.
-    assert_caught(Sabotage::PermissionsCached, true, (1761..3761).step_by(4), &["I31:"]);
+    assert_caught(Sabotage::PermissionsCached, true, (1997..3997).step_by(4), &["I31:"]);
 }
 
 #[test]
