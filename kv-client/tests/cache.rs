@@ -1,13 +1,15 @@
 //! The typed cache against real nodes.
 
 use std::io;
-use std::sync::Arc;
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use kv_client::typed::{Codec, Json, Snapshot};
-use kv_client::{Connector, ErrorKind, Io};
+use kv_client::typed::{Cache, Codec, Json, Snapshot};
+use kv_client::{Connector, Credentials, Error, ErrorKind, Io, Permission, Secret, prefix};
 use kv_testbed::{Setup, run, run_on};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -69,7 +71,7 @@ fn snapshots_never_show_part_of_a_transaction() {
             for n in 1..=50 {
                 kv.put_many([("n/a", n.to_string()), ("n/b", (-n).to_string())]).await?;
             }
-            Ok::<_, kv_client::Error>(())
+            Ok::<_, Error>(())
         });
         let mut last = 0;
         while last < 50 {
@@ -165,6 +167,52 @@ fn reports_an_outage_and_reloads_after_compaction() {
         let reloaded = timeout(TIMEOUT, cache.changed()).await??;
         assert_eq!(values(&reloaded), pairs([("added", 3), ("kept", 2)]));
         eventually(|| cache.error().is_none() && cache.staleness() < restored_at.elapsed()).await;
+        Ok(())
+    });
+}
+
+/// Reads the error of a cache when it is woken, like a reader on another thread that runs at once.
+struct EagerReader {
+    cache: Cache<i64>,
+    error: OnceLock<Option<Error>>,
+}
+
+impl Wake for EagerReader {
+    fn wake(self: Arc<Self>) {
+        self.error.get_or_init(|| self.cache.error());
+    }
+}
+
+#[test]
+fn error_is_cleared_before_a_reader_sees_newer_values() {
+    run_on(1, async |cluster| {
+        let (access, read) = (cluster.client().access(), || Permission::Read(prefix("n/")));
+        access.add_role("readers").await?;
+        for (user, role) in [("admin", "root"), ("reader", "readers")] {
+            access.add_user(user, Secret::Key(user.to_owned())).await?;
+            access.grant(user, role).await?;
+        }
+        access.allow("readers", read()).await?;
+        access.enable().await?;
+        let login =
+            |user| cluster.client_builder(&[1]).credentials(Credentials::password(user, user));
+        let (admin, kv) = (login("admin").connect().await?, login("reader").connect().await?);
+
+        for must_reload in [false, true] {
+            let mut cache = kv.typed::<i64>("n/").cache().await?;
+            admin.access().deny("readers", read()).await?;
+            eventually(|| cache.error().is_some()).await;
+            admin.put("n/a", "1").await?;
+            if must_reload {
+                admin.compact(admin.put("n/a", "2").await?.revision).await?;
+            }
+            let reader = Arc::new(EagerReader { cache: cache.clone(), error: OnceLock::new() });
+            let (waker, changed) = (Waker::from(Arc::clone(&reader)), pin!(cache.changed()));
+            assert!(changed.poll(&mut Context::from_waker(&waker)).is_pending());
+            admin.access().allow("readers", read()).await?;
+            eventually(|| reader.error.get().is_some()).await;
+            assert_eq!(reader.error.get(), Some(&None), "must_reload: {must_reload}");
+        }
         Ok(())
     });
 }

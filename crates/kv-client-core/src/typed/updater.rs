@@ -35,6 +35,8 @@ pub(super) struct Contents<T> {
     pub(super) generation: u64,
     /// The [`Directory::cluster_number`](crate::net::endpoints::Directory::cluster_number) that the revision belongs to.
     cluster: u64,
+    /// The failure of the latest poll or reload. It is kept here so that a reader never sees it beside newer values.
+    error: Option<Error>,
 }
 
 /// The readers' side of a cache.
@@ -53,8 +55,6 @@ struct Shared {
 struct Health {
     /// The contents include every write that was acknowledged before this time.
     current_at: Instant,
-    /// The failure of the latest poll or reload.
-    update_error: Option<Error>,
     /// The failure of the latest confirmation.
     sync_error: Option<Error>,
 }
@@ -74,8 +74,8 @@ impl<T> Mirror<T> {
         if self.contents.has_changed().is_err() {
             return Some(stopped());
         }
-        let health = self.shared.health.lock();
-        health.update_error.as_ref().or(health.sync_error.as_ref()).cloned()
+        let update_error = self.contents.borrow().error.clone();
+        update_error.or_else(|| self.shared.health.lock().sync_error.clone())
     }
 
     /// Catches up with the store, and records that.
@@ -91,9 +91,9 @@ impl<T> Mirror<T> {
     pub(super) async fn wait_for_revision(&self, revision: u64) -> Result<Snapshot<T>> {
         let limit = self.shared.client.default_timeout();
         timeout(limit, self.catch_up(revision)).await.unwrap_or_else(|_elapsed| {
-            let reached = self.contents.borrow().snapshot.revision;
-            let update_error = self.shared.health.lock().update_error.clone();
-            Err(update_error.unwrap_or_else(|| {
+            let contents = self.contents.borrow();
+            let reached = contents.snapshot.revision;
+            Err(contents.error.clone().unwrap_or_else(|| {
                 Error::new(
                     ErrorKind::Timeout,
                     Effect::None,
@@ -152,15 +152,19 @@ pub(super) struct Updater<T, C> {
 impl<T: Serialize + DeserializeOwned, C: Codec> Updater<T, C> {
     /// Loads the keyspace.
     pub(super) async fn start(keyspace: Typed<T, C>) -> Result<(Self, Mirror<T>)> {
-        let health = Health { current_at: Instant::now(), update_error: None, sync_error: None };
+        let health = Health { current_at: Instant::now(), sync_error: None };
         let client = keyspace.client.clone();
         let mut feed = Feed::new(client.watch(prefix(&keyspace.prefix)).resync());
         // Unlike a reload, this has a deadline.
         let snapshot = keyspace.snapshot().await?;
         snapshot.errors().for_each(|(_key, error)| warn(error));
         feed.skip_to(snapshot.revision);
-        let (contents, receiver) =
-            watch::channel(Contents { snapshot, generation: 0, cluster: feed.cluster() });
+        let (contents, receiver) = watch::channel(Contents {
+            snapshot,
+            generation: 0,
+            cluster: feed.cluster(),
+            error: None,
+        });
         let shared = Shared { client, poll_now: Notify::new(), health: Mutex::new(health) };
         let mirror = Mirror { contents: receiver, shared: Arc::new(shared) };
         Ok((Self { keyspace, contents, mirror: mirror.clone(), feed }, mirror))
@@ -175,18 +179,27 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Updater<T, C> {
     async fn keep_updating(&mut self) {
         let shared = Arc::clone(&self.mirror.shared);
         loop {
-            let update = self.feed.next_or_progress(|| shared.poll_now.notified()).await;
-            let error = update.map(|update| self.apply(update)).err();
-            let previous = std::mem::replace(&mut shared.health.lock().update_error, error.clone());
-            if let Some(error) = error {
-                if previous.is_none() {
-                    tracing::warn!(target: "kv_client::typed::updater", %error, "cannot update a cache, retrying");
+            match self.feed.next_or_progress(|| shared.poll_now.notified()).await {
+                Ok(update) => self.apply(update),
+                Err(error) => {
+                    self.report(error);
+                    sleep(jittered(INTERVAL)).await;
+                    // A long poll would delay the news that the error is gone.
+                    shared.poll_now.notify_one();
                 }
-                sleep(jittered(INTERVAL)).await;
-                // A long poll would delay the news that the error is gone.
-                shared.poll_now.notify_one();
             }
         }
+    }
+
+    fn report(&self, error: Error) {
+        if self.contents.borrow().error.is_none() {
+            tracing::warn!(target: "kv_client::typed::updater", %error, "cannot update a cache, retrying");
+        }
+        // No reader waits for an error, so none is woken.
+        self.contents.send_if_modified(|contents| {
+            contents.error = Some(error);
+            false
+        });
     }
 
     /// Applies an update as a whole. It decodes first, since readers wait while the contents are locked.
@@ -198,13 +211,14 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Updater<T, C> {
                 let snapshot = Snapshot { revision, entries: Arc::new(entries.collect()) };
                 let generation = self.contents.borrow().generation + 1;
                 let cluster = self.feed.cluster();
-                self.contents.send_replace(Contents { snapshot, generation, cluster });
+                self.contents.send_replace(Contents { snapshot, generation, cluster, error: None });
             }
             Update::Changes { revision, changes } => {
                 let changes = self.keyspace.decode_changes(&changes);
                 let changes = Vec::from_iter(changes.map(|(key, now)| (key, now.map(entry))));
                 self.contents.send_modify(|contents| {
                     contents.snapshot.revision = revision;
+                    contents.error = None;
                     contents.generation += u64::from(!changes.is_empty());
                     for (key, entry) in changes {
                         let entries = Arc::make_mut(&mut contents.snapshot.entries);
