@@ -14,6 +14,7 @@ use crate::terminal::terminal;
 
 /// For each case, applies a file with `padding` further keys, and makes a write during the prompt. Expects the exit code.
 async fn check(padding: usize, cases: Vec<(txn::Operation, Option<&str>, i32)>) {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
     let cluster = TestCluster::start(1).await.unwrap();
     let (kv, file) = (cluster.client(), tempfile::NamedTempFile::new().unwrap());
     let padding: String = (0..padding).map(|n| format!("k{n}=1\n")).collect();

@@ -20,7 +20,7 @@ use tests::{
 };
 
 use crate::{
-    redactions, replay,
+    CLUSTER_SLOTS, redactions, replay,
     shell::{Part, parts},
 };
 
@@ -86,6 +86,7 @@ async fn replay_with_kvctl_of(release: Release, series: &str) {
     assert!(paths.len() >= 10, "the transcripts are there: {paths:?}");
     let programs = &programs;
     join_all(paths.iter().map(async |path| {
+        let _permit = CLUSTER_SLOTS.acquire().await.unwrap();
         let name = path.file_stem().unwrap().to_str().unwrap();
         let text = fs::read_to_string(path)
             .unwrap()

@@ -19,8 +19,12 @@ use std::{collections::BTreeSet, fs, path::PathBuf};
 use kv_server::{require, testing::TestCluster};
 use snapbox::{Assert, Data, Redactions, data::DataFormat};
 use tests::{process::Programs, programs};
+use tokio::sync::Semaphore;
 
 use crate::{addresses::Addresses, shell::Shell};
+
+/// Limits the number of concurrent clusters, which compete for CPU time.
+static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(4);
 
 /// Defines a test for each transcript, and the list of their names.
 macro_rules! transcripts {
@@ -103,6 +107,7 @@ async fn replay(name: &str, text: &str, programs: &Programs) -> String {
 }
 
 async fn check(name: &str) {
+    let _permit = CLUSTER_SLOTS.acquire().await.unwrap();
     let path = directory().join(name).with_extension("md");
     let text = fs::read_to_string(&path).unwrap();
     if name == "etcdctl" {

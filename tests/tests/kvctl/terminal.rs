@@ -51,6 +51,7 @@ async fn run_with_answer(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn range_delete_needs_confirmation() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
     let cluster = TestCluster::start(1).await.unwrap();
     let kv = cluster.client();
     for key in ["tmp/1", "tmp/2"] {
@@ -66,6 +67,7 @@ async fn range_delete_needs_confirmation() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn user_with_password_needs_no_prompt() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
     let cluster = TestCluster::start(1).await.unwrap();
     for line in [
         "user add admin --new-user-password pass:word",
@@ -80,6 +82,7 @@ async fn user_with_password_needs_no_prompt() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn compaction_needs_confirmation() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
     let cluster = TestCluster::start(1).await.unwrap();
     let kv = cluster.client();
     kv.put("key", "").await.unwrap();
@@ -96,6 +99,7 @@ async fn compaction_needs_confirmation() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn upgrade_finish_needs_confirmation() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
     let cluster = TestCluster::start_at_level(1, 1).await.unwrap();
     let kv = cluster.client();
     for (answer, code, level) in [("\n", 1, 1), ("y\n", 0, 7)] {
@@ -139,6 +143,7 @@ fn fits(output: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_fits_one_screen_and_uses_colours() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
     let mut cluster = TestCluster::start(3).await.unwrap();
     cluster.kill(3).await;
     // Right after the kill, the last error may still be that of a connection that was reset.
@@ -164,6 +169,7 @@ async fn status_fits_one_screen_and_uses_colours() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_value_is_truncated_to_terminal_width() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
     let cluster = TestCluster::start(1).await.unwrap();
     cluster.client().put("key", "a value of many words ".repeat(20)).await.unwrap();
     let output = run_on_terminal(&cluster, "range", ("TERM", "xterm")).await;
@@ -197,6 +203,7 @@ async fn run_script(cluster: &TestCluster, script: &str, typed: &str) -> String 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lock_hands_the_terminal_to_its_command_and_back() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
     let cluster = TestCluster::start(1).await.unwrap();
     let script = r#"
         "$KVCTL" lock nightly -- sh -c 'read line && stty -echo && echo "the command has $line"'
@@ -208,6 +215,7 @@ async fn lock_hands_the_terminal_to_its_command_and_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn overwriting_a_snapshot_file_needs_confirmation() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
     let cluster = TestCluster::start(1).await.unwrap();
     cluster.client().put("a", "1").await.unwrap();
     let directory = tempfile::tempdir().unwrap();
@@ -225,6 +233,7 @@ async fn overwriting_a_snapshot_file_needs_confirmation() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restoring_over_existing_keys_needs_confirmation() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
     let cluster = TestCluster::start(1).await.unwrap();
     let kv = cluster.client();
     kv.put_many([("a", "old"), ("b", "old")]).await.unwrap();
@@ -246,6 +255,7 @@ async fn restoring_over_existing_keys_needs_confirmation() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unreachable_cluster_is_reported_immediately() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
     let mut cluster = TestCluster::start(1).await.unwrap();
     let address = cluster.endpoints().join(", ");
     cluster.kill(1).await;
@@ -257,6 +267,7 @@ async fn unreachable_cluster_is_reported_immediately() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn piped_table_is_plain_and_untruncated() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
     let cluster = TestCluster::start(1).await.unwrap();
     let value = "a value of many words ".repeat(5);
     cluster.client().put("key", &value).await.unwrap();
@@ -268,6 +279,7 @@ async fn piped_table_is_plain_and_untruncated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_command_shows_progress_only_on_a_terminal() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
     let mut cluster = TestCluster::start(3).await.unwrap();
     cluster.kill(2).await;
     cluster.kill(3).await;
@@ -281,6 +293,7 @@ async fn slow_command_shows_progress_only_on_a_terminal() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revert_writes_nothing_if_keys_change_during_the_prompt() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
     let cluster = TestCluster::start(1).await.unwrap();
     let kv = cluster.client();
     let good = kv.put("app/mode", "on").await.unwrap().revision.to_string();
@@ -312,6 +325,7 @@ async fn revert_writes_nothing_if_keys_change_during_the_prompt() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kubernetes_secret_is_masked_on_a_terminal_and_intact_in_a_pipe() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
     let cluster = TestCluster::start(1).await.unwrap();
     for password in ["hunter1", "hunter22"] {
         cluster.client().put("s", tests::kubernetes_secret(password)).await.unwrap();
@@ -343,6 +357,7 @@ async fn kubernetes_secret_is_masked_on_a_terminal_and_intact_in_a_pipe() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_keep_their_key_and_their_difference_on_a_narrow_terminal() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
     let cluster = TestCluster::start(1).await.unwrap();
     let key = format!("{}name", "folder/".repeat(20));
     for end in ["crimson", "teal"] {
