@@ -184,7 +184,7 @@ impl Wake for EagerReader {
 }
 
 #[test]
-fn error_is_cleared_before_a_reader_sees_newer_values() {
+fn update_clears_its_error_before_it_wakes_a_reader() {
     run_on(1, async |cluster| {
         let (access, read) = (cluster.client().access(), || Permission::Read(prefix("n/")));
         access.add_role("readers").await?;

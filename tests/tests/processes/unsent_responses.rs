@@ -1,4 +1,4 @@
-//! Nodes stay below twice `node.memory` however many large responses their clients request, and however slowly they read.
+//! A burst of large responses keeps a node below twice `node.memory`, however slowly its clients read.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ fn check_peak(cluster: &Cluster, load: &str) {
     }
 }
 
-/// Waits until a node has returned the memory of a load to the kernel. The allocator keeps free memory for a second, which would
+/// Waits until a node has returned most memory of a load to the kernel. The allocator keeps free memory for a second, which would
 /// count towards the peak of the next load.
 fn wait_for_release(cluster: &Cluster, id: NodeId) {
     let heap = || status_bytes(cluster, id.get(), "RssAnon:");

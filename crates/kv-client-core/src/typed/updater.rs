@@ -35,7 +35,7 @@ pub(super) struct Contents<T> {
     pub(super) generation: u64,
     /// The [`Directory::cluster_number`](crate::net::endpoints::Directory::cluster_number) that the revision belongs to.
     cluster: u64,
-    /// The failure of the latest poll or reload. It is kept here so that a reader never sees it beside newer values.
+    /// The failure of the latest poll or reload. It is kept here so that an update clears it in the same step.
     error: Option<Error>,
 }
 
