@@ -82,7 +82,7 @@ impl Step {
 
     /// Compares the result of the command with the page, and records the ids in it.
     pub(super) fn check(&self, code: u8, output: &str, ids: &mut Ids) -> Result<(), String> {
-        let comment = Regex::new(r"# exit code (\d+)(:|$)").unwrap();
+        let comment = Regex::new(r"#.* exit code (\d+)(:|$)").unwrap();
         let expected = comment.captures(&self.command).map_or(0, |it| it[1].parse().unwrap());
         if code != expected {
             return Err(format!("exit code {code}, not {expected}"));

@@ -9,7 +9,7 @@
 //! | a cluster id, incarnation id or age key | matches any other, which takes its place in later commands and files |
 //! | a block with `file=NAME` after its language | is written to that file |
 //! | any other block | is ignored |
-//! | the comment `# exit code N` or `# exit code N: reason` | the command must fail with that code |
+//! | a comment that ends in `exit code N` or `exit code N: reason` | the command must fail with that code |
 //! | the comment `# repeat until …` | the command runs until it behaves as shown |
 //! | `kv-server dev` without `&` | keeps running, as if in another terminal |
 //!
@@ -90,6 +90,7 @@ fn a_page_that_is_wrong_fails() {
     assert_eq!(run("console", "$ echo a 10:00:00 b; echo c\na 09:10:11 …\nc"), Ok(()));
     assert_eq!(run("sh", "false # exit code 1\ncat <<END |\na\nEND\n  grep \\\n  a"), Ok(()));
     assert_eq!(run("console", "$ echo $((++n)) # repeat until it is 3\n3"), Ok(()));
+    assert_eq!(run("sh", "((++n < 3)) # repeat until it fails with exit code 1"), Ok(()));
     let id = "0123456789abcdef";
     assert_eq!(run("console", &format!("$ echo id a1\nid {id}\n$ test {id} = a1")), Ok(()));
     for (language, block, reason) in [
