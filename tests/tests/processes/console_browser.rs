@@ -124,11 +124,16 @@ impl Browser {
         self.command("/actions", json!({ "actions": [keyboard] })).await.unwrap();
     }
 
-    /// Waits until no element matches `selector`.
+    /// Waits until no element matches `selector`, not even an invisible one. A closed dialog is hidden at once, but the page
+    /// removes it and acts on its result only in the next frame.
     pub(crate) async fn sees_no(&self, selector: &str) {
-        let gone = wait_until(WAIT_LIMIT, async || match self.find(selector, "").await? {
-            Some(_) => Err(format!("{selector} is still there")),
-            None => Ok(()),
+        let find =
+            json!({ "script": "return document.querySelector(arguments[0])", "args": [selector] });
+        let gone = wait_until(WAIT_LIMIT, async || {
+            match self.command("/execute/sync", find.clone()).await? {
+                Value::Null => Ok(()),
+                _ => Err(format!("{selector} is still there")),
+            }
         });
         self.expect(gone.await).await;
     }

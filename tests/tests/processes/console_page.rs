@@ -73,7 +73,7 @@ async fn browse_edit_and_revert() {
     browser.sees("#stale", "its own copy").await;
     browser.sees(".code", "first").await;
     cluster.start(other);
-    browser.sees_no("#stale").await;
+    browser.sees_no("#stale:not([hidden])").await;
     browser.assert_no_script_errors().await;
 
     // A page of another origin: `/livez` of another node, which has no content security policy.
