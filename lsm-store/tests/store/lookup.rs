@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use lsm_store::vfs::{MemVfs, Vfs};
+use lsm_store::vfs::{MemVfs, RealVfs, Vfs};
 use lsm_store::{
     Executor, Keep, Op, Options, PartitionId, PartitionOptions, Position, Result, SequenceNumber,
     Store,
@@ -181,6 +181,28 @@ fn multi_get_prefetches_only_after_a_miss() {
     let first = announced();
     assert!((40..=50).contains(&first), "one waits, all others are announced once: {first}");
     assert_eq!(announced(), 0, "all of it is in memory");
+}
+
+#[test]
+fn multi_get_does_not_prefetch_from_the_page_cache() {
+    const KEYS: u64 = 2000;
+    let dir = tempfile::tempdir().expect("a directory");
+    let store =
+        Store::open(Arc::new(RealVfs), dir.path(), options(), Executor::Inline).expect("opens");
+    fill(&store, KEYS, 1);
+    let tables = RealVfs.list(&dir.path().join("sst")).expect("lists");
+    let [table] = tables.as_slice() else { panic!("one table: {tables:?}") };
+    std::fs::read(table).expect("fills the page cache");
+    // tmpfs and macOS cannot tell whether a read would wait.
+    let can_tell = RealVfs.open_read(table).expect("opens").read_cached_at(&mut [0], 0).is_ok();
+
+    let keys: Vec<Vec<u8>> = (0..KEYS).step_by(20).map(key).collect();
+    let slices: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
+    let (found, cost) = lsm_store::perf::measure(|| store.view().multi_get(DATA, &slices));
+    assert_eq!(found.expect("reads").iter().flatten().count(), keys.len());
+    assert!(cost.blocks_read >= keys.len() as u64, "no block was in the block cache: {cost:?}");
+    // A prefetch searches the table a second time.
+    assert_eq!(cost.filters == keys.len() as u64, can_tell, "{cost:?}");
 }
 
 #[test]

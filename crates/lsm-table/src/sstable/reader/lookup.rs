@@ -60,6 +60,9 @@ impl Table {
             return self.find_in_block(handle, raw, key, sequence);
         }
         let read = |buf: &mut [u8], offset| {
+            if matches!(self.file.read_cached_at(buf, offset), Ok(true)) {
+                return Ok(());
+            }
             *waited = true;
             self.file.read_exact_at(buf, offset)
         };
