@@ -31,25 +31,30 @@ impl StateReader {
     ) -> Result<u64, Fault> {
         let limit = limit.unwrap_or(u64::MAX);
         let Survey { mut keys, gaps } = self.census.lock().survey(range, view.sequence(DATA).0);
+        let mut steps = 0;
+        let mut step = || {
+            steps += 1;
+            self.check_deadline(deadline, steps)
+        };
         for gap in gaps {
             if keys >= limit {
                 break;
             }
             let is_inner = gap.start != range.start && gap.end != range.end;
-            keys += self.count_gap(view, &gap, is_inner, limit - keys, deadline)?;
+            keys += self.count_gap(view, &gap, is_inner, limit - keys, &mut step)?;
         }
         Ok(keys.min(limit))
     }
 
     /// Scans a gap up to `limit` keys, and tells the census. It omits a few keys at the edge of a range, or each distinct range
-    /// would leave segments behind.
+    /// would leave segments behind. `step` is called for each key, and can abort the scan.
     fn count_gap(
         &self,
         view: &View,
         gap: &KeyRange,
         is_inner: bool,
         limit: u64,
-        deadline: Option<Instant>,
+        mut step: impl FnMut() -> Result<(), Fault>,
     ) -> Result<u64, Fault> {
         let failed = |error: lsm_store::Error| self.storage(&error);
         let (lower, upper) = bounds(gap);
@@ -79,7 +84,7 @@ impl StateReader {
             if total == limit {
                 return Ok(total);
             }
-            self.check_deadline(deadline, total)?;
+            step()?;
         }
         if is_inner || total >= full {
             counted.push(segment(&start, keys));

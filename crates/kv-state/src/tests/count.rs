@@ -96,6 +96,25 @@ fn repeated_count_beside_writes_reads_only_the_edges_of_its_range() {
     blocks(&rest, 5_499 + 54);
 }
 
+#[test]
+fn count_of_many_small_gaps_observes_its_deadline() {
+    let mut log = Log::new();
+    log.push(0, &write(WriteOperation::GrantLeaseAs { lease: 1, ttl_ms: 60_000 }));
+    (0..4_000).for_each(|n| log.push(0, &put(n, u64::from(n % 10 == 0))));
+    let (reader, all) = (log.apply(), KeyRange::prefix("key/"));
+    assert_eq!(count(&reader, &all, reader.applied().revision), 4_000);
+    log.push(0, &write(WriteOperation::RevokeLease { lease: 1 }));
+    log.apply();
+    let (view, revision) = reader.newest();
+    assert!(reader.census.lock().survey(&all, revision).gaps.len() > 300);
+
+    let now = std::time::Instant::now();
+    let late = reader.count(&view, &all, None, Some(now));
+    assert!(matches!(late, Err(kv_types::Fault::Timeout { .. })), "{late:?}");
+    let deadline = now + std::time::Duration::from_secs(3600);
+    assert_eq!(reader.count(&view, &all, None, Some(deadline)), Ok(3_600));
+}
+
 fn stage(from: &mut Applier, to: &Applier) {
     from.handle::<()>(ApplyJob::Flush);
     from.store.flush().unwrap();
