@@ -197,6 +197,15 @@ impl VfsFile for File {
         self.file.read_exact_at(buf, offset)
     }
 
+    /// The page cache holds every other page, and none while reads stall.
+    fn read_cached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<bool> {
+        let stalls = self.delays.borrow().stalls.iter().any(|it| matches!(it, Calls::Reads(_)));
+        if stalls || !(offset / 4096).is_multiple_of(2) {
+            return Ok(false);
+        }
+        self.file.read_exact_at(buf, offset).map(|()| true)
+    }
+
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
         self.file.write_all_at(buf, offset)
     }
