@@ -26,7 +26,7 @@ use kv_telemetry::jobs::Job;
 use kv_telemetry::{Telemetry, metrics::Metrics};
 use kv_types::{SnapshotAsk, SnapshotPart, SnapshotRefusal};
 use parking_lot::Mutex;
-use raft_core::{FetchId, NodeId};
+use raft_core::{FetchId, LogIndex, NodeId};
 use raft_rpc::Snapshots;
 use tarpc::context::Context;
 use tokio::{
@@ -154,9 +154,7 @@ impl SnapshotThread {
         self.source.check_undamaged()?;
         let applied = self.source.applied();
         self.apply.push(ApplyJob::Flush);
-        // An engine without threads, as in a simulation, cannot wait for the flush.
-        kv_runtime::thread::yield_now();
-        self.source.wait_for_tables(applied)?;
+        self.wait_for_tables(applied)?;
         let inbox = &self.consensus.queue;
         let made = self.source.make(self.local.clock.now(), |index| {
             let (reply, answer) = oneshot::channel();
@@ -171,6 +169,20 @@ impl SnapshotThread {
             "snapshot made"
         );
         Ok(())
+    }
+
+    /// Waits for the flush of everything up to `index`.
+    fn wait_for_tables(&self, index: LogIndex) -> Result<(), SnapshotRefusal> {
+        const SIMULATED_WAIT: Duration = Duration::from_secs(5);
+        let since = Instant::now();
+        // A simulated engine has no threads and cannot wait, although the apply thread may be slow to reach the flush.
+        loop {
+            kv_runtime::thread::yield_now();
+            let flushed = self.source.wait_for_tables(index);
+            if flushed.is_ok() || !kv_runtime::is_simulated() || since.elapsed() >= SIMULATED_WAIT {
+                return flushed;
+            }
+        }
     }
 
     fn dispatch(&mut self, received: Received) {
