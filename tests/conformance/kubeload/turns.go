@@ -39,11 +39,12 @@ func alternate[S any](turns int, sides []S, turn func(S)) {
 func takeTurns(programs iter.Seq2[int, string], table *results.Table) {
 	var all []contender
 	// Half of the pods warm up the cluster, and the others are created in turns.
-	podsPerTurn := *podCount / 2 / 25
+	const createTurns = 25
+	podsPerTurn := *podCount / 2 / createTurns
 	for side, program := range programs {
 		c := contender{startAt(port+100*side, program, table.Recorder(side)), newPods(text), newResource(leasePrefix, 1000, 500, text)}
 		defer c.close()
-		c.measure("", "", workers, *podCount-25*podsPerTurn, c.create(c.pods))
+		c.measure("", "", workers, *podCount-createTurns*podsPerTurn, c.create(c.pods))
 		c.measure("", "", workers, len(c.leases.revisions), c.create(c.leases))
 		all = append(all, c)
 	}
@@ -51,7 +52,7 @@ func takeTurns(programs iter.Seq2[int, string], table *results.Table) {
 		alternate(turns, all, func(c contender) { c.measure("turns: "+row, figures, workers, total, op(c)) })
 	}
 	heartbeat := func(c contender) operation { return c.update(c.leases, workers) }
-	compare("create", "ops/s cpu-us", 25, workers, podsPerTurn, contender.createMore)
+	compare("create", "ops/s cpu-us", createTurns, workers, podsPerTurn, contender.createMore)
 	compare("update", "ops/s cpu-us", 50, workers, 1800, func(c contender) operation { return c.update(c.pods, workers) })
 	compare("heartbeat", "ops/s cpu-us", 50, workers, 2000, heartbeat)
 	compare("lone-update", "p50-ms", 20, 1, 100, func(c contender) operation { return c.update(c.pods, 1) })
