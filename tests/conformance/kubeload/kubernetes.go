@@ -161,15 +161,7 @@ func (r *run) readLoad(pods, leases *resource, created int64) {
 	r.measure("get", "ops/s cpu-us", workers, 50000, r.get(pods))
 	r.measure("list-churned", "p50-ms cpu-us", 1, 6, r.relist(pods, pods))
 	r.measure("list-past", "p50-ms", 1, 6, func(_, i int) { list(r.clients[i%cluster.Size], pods, created+int64(i)) })
-	r.measure("list-stream", "p50-ms cpu-us", 1, 6, func(_, i int) {
-		r.write(pods, i)
-		left := n
-		for chunk := range must.Get(r.clients[i%cluster.Size].GetStream(ctx, podPrefix, etcd.WithPrefix())) {
-			must.Do(chunk.Err())
-			left -= len(chunk.Kvs)
-		}
-		expect(left == 0, "the stream has the wrong number of keys")
-	})
+	r.measure("list-stream", "p50-ms cpu-us", 1, 6, r.restream(pods))
 	r.measure("list-hot-keys", "p50-ms", 1, 30, r.relist(leases, leases))
 	r.measure("count", "p50-ms", 1, 15, ranged(etcd.WithCountOnly()))
 	r.measure("keys-only", "p50-ms", 1, 15, ranged(etcd.WithKeysOnly()))

@@ -122,6 +122,19 @@ func (r *run) relist(written, listed *resource) operation {
 	}
 }
 
+// restream is like relist, but reads the pods with one call of RangeStream.
+func (r *run) restream(pods *resource) operation {
+	return func(_, n int) {
+		r.write(pods, n)
+		left := len(pods.revisions)
+		for chunk := range must.Get(r.clients[n%cluster.Size].GetStream(ctx, podPrefix, etcd.WithPrefix())) {
+			must.Do(chunk.Err())
+			left -= len(chunk.Kvs)
+		}
+		expect(left == 0, "the stream has the wrong number of keys")
+	}
+}
+
 func (r *run) revision() int64 { return must.Get(r.clients[0].Get(ctx, podPrefix)).Header.Revision }
 
 // parallel runs op total times, and returns the sorted latencies in milliseconds.

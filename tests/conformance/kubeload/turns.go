@@ -58,6 +58,7 @@ func takeTurns(programs iter.Seq2[int, string], table *results.Table) {
 	compare("lone-update", "p50-ms", 20, 1, 100, func(c contender) operation { return c.update(c.pods, 1) })
 	compare("get", "ops/s cpu-us", 50, workers, 3000, func(c contender) operation { return c.get(c.pods) })
 	compare("list", "p50-ms cpu-us", 4, 1, cluster.Size, func(c contender) operation { return c.relist(c.leases, c.pods) })
+	compare("list-stream", "p50-ms cpu-us", 10, 1, cluster.Size, func(c contender) operation { return c.restream(c.pods) })
 	compare("keys-only", "p50-ms", 20, 1, 3, func(c contender) operation {
 		return func(_, n int) { must.Get(c.clients[n].Get(ctx, podPrefix, etcd.WithPrefix(), etcd.WithKeysOnly())) }
 	})
