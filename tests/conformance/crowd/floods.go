@@ -81,7 +81,9 @@ func (t *trial) oneUser() {
 	}
 	must.Get(admin.AuthEnable(ctx))
 	login := func(user string, node int) *etcd.Client {
-		client := must.Get(etcd.New(etcd.Config{Endpoints: []string{t.Endpoint(node)}, Username: user, Password: user}))
+		config := t.Config(user, node)
+		config.Username, config.Password = user, user
+		client := must.Get(etcd.New(config))
 		t.opened = append(t.opened, client)
 		return client
 	}
