@@ -1,4 +1,4 @@
-//! The JSON form of audit records. `docs/access.md` lists the fields.
+//! The JSON form of audit records. `docs/reference/audit-log.md` lists the fields.
 
 use kv_state::audit::{Action, AppliedCommand, AuditOutcome, WriteSummary};
 use kv_types::{
