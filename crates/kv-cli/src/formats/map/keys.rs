@@ -5,6 +5,7 @@ use std::mem;
 
 use bytes::Bytes;
 use kv_client_core::KEY_BYTES_MAX;
+use serde::de::IgnoredAny;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::args::{Lists, Nulls, Reading};
@@ -21,6 +22,9 @@ const NULL_FIX: &str = "put the value in quotes, or choose --nulls empty or --nu
 pub(crate) const EMPTY_MAP_FIX: &str = "write `true` if it turns a feature on, as Traefik's `tls` does; otherwise remove it, or write \"{}\" in quotes";
 const DOCUMENTS_FIX: &str = "save each document as a file, and pass those that you need to `kvctl apply`: later files override earlier ones";
 const LISTS_HINT: &str = "each list is stored as one JSON value; pass --lists keys for a key per item, as Traefik and confd need, or --lists json to confirm";
+const EXPORTED_JSON_HINT: &str = "this export has a JSON list or {} as a string, which stays one value; remove its quotes, and those of any others, for --lists keys to apply";
+pub(super) const TAG_FIX: &str =
+    "remove the tag; if the ! belongs to the value, put all of it in quotes";
 
 /// A value that is not split into further keys. A problem completes the sentence "the value of KEY".
 #[derive(Clone)]
@@ -63,6 +67,8 @@ impl Names {
 pub(super) struct Keys<'a, 'b> {
     options: &'a Reading,
     pub(super) sink: &'a mut Sink<'b>,
+    /// Whether `kvctl export` wrote the file. It cannot tell a list that was stored as JSON from a string.
+    pub(super) is_export: bool,
     /// The names of the enclosing maps, each followed by a slash.
     path: String,
     depth: usize,
@@ -83,6 +89,7 @@ impl<'a, 'b> Keys<'a, 'b> {
         Self {
             options,
             sink,
+            is_export: false,
             path: String::new(),
             depth: 0,
             siblings,
@@ -234,6 +241,12 @@ impl<'a, 'b> Keys<'a, 'b> {
         if matches!(value, Value::List(_)) && self.options.lists.is_none() {
             self.sink.warn(place, LISTS_HINT)?;
         }
+        if self.is_export
+            && self.splits_lists()
+            && matches!(&value, Value::Text(text) if is_stored_collection(text))
+        {
+            self.sink.warn(place, EXPORTED_JSON_HINT)?;
+        }
         let invalid = |problem, fix| {
             Err(Invalid::new(format!("the value of {:?} {problem}", excerpt(&key)), fix))
         };
@@ -248,6 +261,11 @@ impl<'a, 'b> Keys<'a, 'b> {
         self.entries += 1;
         self.sink.entry(place, value.map(|value| Entry { key: key.into(), value, leased: false }))
     }
+}
+
+/// Returns whether `text` is what a list or an empty map becomes without `--lists keys`.
+fn is_stored_collection(text: &[u8]) -> bool {
+    text == b"{}" || serde_json::from_slice::<Vec<IgnoredAny>>(text).is_ok()
 }
 
 pub(super) fn repeated(key: &str, earlier_line: u64) -> String {

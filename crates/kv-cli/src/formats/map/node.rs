@@ -4,13 +4,11 @@ use std::rc::Rc;
 
 use serde::de::IgnoredAny;
 
-use super::keys::{Keys, Value};
+use super::keys::{Keys, TAG_FIX, Value};
 use crate::formats::sink::Stop;
 
-const NOT_JSON: Value = Value::Invalid {
-    problem: "has a tag, which JSON cannot hold",
-    fix: "remove the tag, or put the value in quotes",
-};
+const NOT_JSON: Value =
+    Value::Invalid { problem: "has a tag, which JSON cannot hold", fix: TAG_FIX };
 
 /// A value. Clones share their content.
 #[derive(Clone)]

@@ -11,9 +11,10 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use yaml_rust2::parser::{Parser, Tag};
 use yaml_rust2::{Event, scanner::TScalarStyle};
 
-use super::keys::{DEPTH_MAX, Keys, NAMES_MAX, Value, repeated, too_deep};
+use super::keys::{DEPTH_MAX, Keys, NAMES_MAX, TAG_FIX, Value, repeated, too_deep};
 use super::node::{Field, Node};
 use crate::formats::sink::Stop;
+use crate::formats::to_yaml::FIRST_LINE;
 
 /// The maximum number of nested values. It also applies to the commas in brackets, because the parser reads those to their
 /// end before it reports any item, and needs 200 bytes for each.
@@ -22,6 +23,7 @@ const ITEMS_MAX: usize = NAMES_MAX;
 const BYTES_MAX: usize = 128 << 20;
 
 pub(super) fn read(text: &str, keys: &mut Keys<'_, '_>) -> Result<(), Stop> {
+    keys.is_export = text.starts_with(FIRST_LINE);
     let mut yaml = Yaml::new(text);
     loop {
         match yaml.next()? {
@@ -243,7 +245,7 @@ fn resolve(tag: &Tag, node: Node) -> Node {
                 Err(_) => invalid("is not base64", "correct it, or remove the tag !!binary"),
             }
         }
-        _ => invalid("has a tag", "remove the tag, or put the value in quotes"),
+        _ => invalid("has a tag", TAG_FIX),
     }
 }
 

@@ -90,6 +90,7 @@ fn yaml_values_are_stored_as_written() {
     for (value, problem) in [
         ("!!binary a", "is not base64"),
         ("!int 1", "has a tag"),
+        ("!vault 'a'", "has a tag…all of it in quotes"),
         ("[!vault {a: 1}]", "has a tag"),
         ("~", "is null"),
         ("#fff", "is missing"),
@@ -325,6 +326,21 @@ fn properties_are_read_as_java_reads_them() {
     check("a.properties", "# id, key, value\na=b,c,d", &["a=b,c,d"], &[]);
     check("a.properties", b"a=1\nb=\xe9", &["a=1", "b=é"], &["line 2…ISO 8859-1"]);
     check("a.properties", "a=1\nb=C:\\users", &[], &["invalid line 2"]);
+}
+
+#[test]
+fn error_page_is_not_a_properties_file() {
+    for text in [
+        "<html lang=\"en\"><body>502 Bad Gateway</body></html>\n",
+        "\u{feff}\n<?xml version=\"1.0\"?>\n<Error><Code>NoSuchKey</Code></Error>",
+        "Not Found",
+        "404 page not found\n",
+    ] {
+        check("a.properties", text, &[], &["error…--format properties"]);
+    }
+    check("a.properties --format properties", "host db1", &["host=db1"], &[]);
+    check("a.properties", "host db1\nport: 1", &["host=db1", "port=1"], &[]);
+    check("a.properties", "banner=<b>", &["banner=<b>"], &[]);
 }
 
 proptest! {

@@ -37,6 +37,17 @@ fn map_without_keys_is_never_silent() {
 }
 
 #[test]
+fn export_of_json_lists_is_not_split_silently() {
+    let export = |line: &str| format!("{}\n{line}", to_yaml::FIRST_LINE);
+    for (line, pair) in [("tls: '{}'", "tls={}"), ("a: '[\"web\"]'", "a=[\"web\"]")] {
+        check("a.yml --lists keys", export(line), &[pair], &["warning line 2…remove its quotes"]);
+        check("a.yml", export(line), &[pair], &[]);
+    }
+    check("a.yml --lists keys", export("a: [\"web\"]"), &["a/0=web"], &[]);
+    check("a.yml --lists keys", export("a: '[::1]'\nb: 1"), &["a=[::1]", "b=1"], &[]);
+}
+
+#[test]
 fn items_are_checked_like_fields() {
     check("a.yml --lists keys", "a: [x]\na/0: y", &[], &["already defined"]);
     check("a.yml --lists keys", "a: [x, ~]", &[], &["\"a/1\" is null"]);

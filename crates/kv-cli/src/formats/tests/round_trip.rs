@@ -27,7 +27,11 @@ fn export(pairs: &BTreeMap<String, Vec<u8>>) -> String {
 fn assert_round_trip(pairs: &BTreeMap<String, Vec<u8>>) {
     let yaml = export(pairs);
     for arguments in ["-", "a.yaml --lists keys --nulls skip"] {
-        let Outcome { entries, messages } = read_text(arguments, &yaml);
+        let Outcome { entries, mut messages } = read_text(arguments, &yaml);
+        if arguments.contains("--lists") {
+            // A value such as `[]` gets a warning, which `layout` tests.
+            messages.retain(|it| !it.contains("this export has a JSON list"));
+        }
         let read = entries
             .into_iter()
             .map(|it| (String::from_utf8(it.key.into()).unwrap(), it.value.into()));
