@@ -307,7 +307,7 @@ pub mod kvctl {
     pub use kv_cli::main;
 }
 
-#[cfg(feature = "tls-minimal")]
+#[cfg(feature = "tls")]
 #[doc(inline)]
 pub use kv_client_core::tls;
 #[cfg(feature = "typed")]

@@ -18,7 +18,7 @@ fn mistakes_name_the_variable() {
         (&[("KVCTL_TLS_CA", "")], "KVCTL_TLS_CA is empty"),
         (&[("KVCTL_TLS_CERT", "a")], "KVCTL_TLS_CERT and KVCTL_TLS_KEY belong together"),
         (&[("KVCTL_TLS_CERT", "a"), ("KVCTL_TLS_KEY", "b")], "KVCTL_TLS_CERT needs KVCTL_TLS_CA"),
-        #[cfg(feature = "tls-minimal")]
+        #[cfg(feature = "tls")]
         (&[("KVCTL_TLS_CA", &missing)], &missing),
         (&[("KVCTL_USER", "ci")], "KVCTL_USER needs KVCTL_PASSWORD_FILE"),
         (&[("KVCTL_PASSWORD_FILE", &blank)], "KVCTL_PASSWORD_FILE needs KVCTL_USER"),

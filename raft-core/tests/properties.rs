@@ -483,7 +483,7 @@ proptest! {
         (from, to, term) in (1..u64::MAX, 1..u64::MAX, any::<u64>()),
     ) {
         let envelope = Envelope { from: node_id(from), to: node_id(to), term: Term(term), msg };
-        let bytes = postcard::to_stdvec(&envelope).unwrap();
+        let bytes = postcard::to_vec(&envelope).unwrap();
         prop_assert_eq!(postcard::from_bytes::<Envelope>(&bytes).unwrap(), envelope);
     }
 

@@ -119,7 +119,7 @@ fn write(command: usize) -> Write {
 }
 
 fn add(file: &mut String, message: impl serde::Serialize + std::fmt::Debug) {
-    let bytes = postcard::to_allocvec(&message).unwrap();
+    let bytes = postcard::to_vec(&message).unwrap();
     let hex = String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")));
     writeln!(file, "{message:?}\n  {hex}").unwrap();
 }

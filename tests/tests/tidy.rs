@@ -433,8 +433,6 @@ fn minimal_client_has_no_cli_dependencies() {
     for forbidden in NOT_IN_THE_CLIENT {
         assert!(!packages.contains(forbidden), "kv-client without features builds {forbidden}");
     }
-    let with = |tls| tree(&["-p", "kv-client", "--no-default-features", "--features", tls]);
-    assert!(with("tls").contains("p384") && !with("tls-minimal").contains("p384"));
     let with_tool = tree(&["-p", "kv-client"]);
     assert!(with_tool.contains("clap"), "the list of forbidden packages is about real ones");
 }

@@ -150,7 +150,7 @@ pub fn buckets(backup: &AccessBackup) -> io::Result<BTreeMap<&'static str, Rows>
     let state = Rows::from([
         (ENABLED_KEY.into(), vec![u8::from(backup.enabled)]),
         (REVISION_KEY.into(), FIRST_AUTH_REVISION.into()),
-        (NATIVE_KEY.into(), postcard::to_stdvec(backup).map_err(io::Error::other)?),
+        (NATIVE_KEY.into(), postcard::to_vec(backup).map_err(io::Error::other)?),
     ]);
     Ok([(STATE_BUCKET, state), (USERS_BUCKET, users), (ROLES_BUCKET, roles.collect())].into())
 }

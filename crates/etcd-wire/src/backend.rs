@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, io, time::Duration};
 
+use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
 use kv_types::{Change, ChangeLog, LEASE_HOLD};
 use prost::Message as _;
-use ring::digest::{Context, SHA256};
 
 use crate::{
     auth::Converted,
@@ -75,7 +75,7 @@ impl Backend {
         let access = &self.access.backup;
         let users: Vec<_> = access.users.iter().map(|it| (&it.name, &it.roles)).collect();
         let rest = (self.oldest, &self.leases, access.enabled, users, &access.roles);
-        postcard::to_stdvec(&rest).map_err(io::Error::other)
+        postcard::to_vec(&rest).map_err(io::Error::other)
     }
 
     /// Returns the revision, and a hash of everything that an import copies except passwords. Reads the whole history.
@@ -87,7 +87,7 @@ impl Backend {
         digest.update(&self.metadata()?);
         self.for_each_revision(&mut |changes| {
             revision = changes.iter().map(|it| it.revision).fold(revision, u64::max);
-            digest.update(&postcard::to_stdvec(&changes).map_err(io::Error::other)?);
+            digest.update(&postcard::to_vec(&changes).map_err(io::Error::other)?);
             Ok(())
         })?;
         let digest = digest.finish();

@@ -242,7 +242,7 @@ impl TlsFiles<'_> {
     }
 }
 
-#[cfg(feature = "tls-minimal")]
+#[cfg(feature = "tls")]
 fn load(ca: &Path, identity: Option<(&Path, &Path)>, warn: fn(&str)) -> Result<Arc<dyn Connector>> {
     use kv_net::tls::{Identity, TlsConnector, TlsError};
 
@@ -256,7 +256,7 @@ fn load(ca: &Path, identity: Option<(&Path, &Path)>, warn: fn(&str)) -> Result<A
     Ok(Arc::new(TlsConnector::new(ca, identity).map_err(unusable)?))
 }
 
-#[cfg(not(feature = "tls-minimal"))]
+#[cfg(not(feature = "tls"))]
 fn load(_: &Path, _: Option<(&Path, &Path)>, _: fn(&str)) -> Result<Arc<dyn Connector>> {
     Err(Error::bad_input(
         format!("{TLS_CA} is set, but this program was built without TLS"),

@@ -145,7 +145,7 @@ pub use kv_types::{MemberStatus, NodeStatus, PeerStatus, Role, StorageState};
 /// let kv = Client::builder().endpoints(["10.0.0.1:3331"]).connector(Arc::new(connector)).connect().await?;
 /// # Ok(()) }
 /// ```
-#[cfg(feature = "tls-minimal")]
+#[cfg(feature = "tls")]
 pub use kv_net::tls;
 /// Opens the connections of a client.
 ///

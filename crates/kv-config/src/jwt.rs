@@ -2,25 +2,19 @@
 
 use std::{collections::BTreeMap, fmt, fs, time::Duration};
 
-use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
-use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, crypto};
-use ring::{
+use aws_lc_rs::{
     digest,
     error::KeyRejected,
-    rand::SystemRandom,
     signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, RsaKeyPair},
 };
+use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, crypto};
 
 /// etcd's default.
 const TTL: Duration = Duration::from_secs(5 * 60);
 const OPTIONS: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
 const METHODS: &str =
     "RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA, HS256, HS384 or HS512";
-
-/// The DER encodings of the object identifiers for elliptic curve keys, and for the two curves.
-const EC_PUBLIC_KEY: &[u8] = b"\x06\x07\x2a\x86\x48\xce\x3d\x02\x01";
-const P256: &[u8] = b"\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07";
-const P384: &[u8] = b"\x06\x05\x2b\x81\x04\x00\x22";
 
 /// The signing method, keys and lifetime of JSON Web Tokens.
 pub struct JwtConfig {
@@ -107,48 +101,43 @@ fn public_key(
     algorithm: Algorithm,
     pem: &[u8],
 ) -> Option<jsonwebtoken::errors::Result<DecodingKey>> {
-    use Algorithm::{
-        ES256, ES384, EdDSA, HS256, HS384, HS512, PS256, PS384, PS512, RS256, RS384, RS512,
-    };
-    match algorithm {
-        HS256 | HS384 | HS512 => None,
-        RS256 | RS384 | RS512 | PS256 | PS384 | PS512 => Some(DecodingKey::from_rsa_pem(pem)),
-        ES256 | ES384 => Some(DecodingKey::from_ec_pem(pem)),
-        EdDSA => Some(DecodingKey::from_ed_pem(pem)),
+    match algorithm.family() {
+        AlgorithmFamily::Hmac => None,
+        AlgorithmFamily::Rsa => Some(DecodingKey::from_rsa_pem(pem)),
+        AlgorithmFamily::Ec => Some(DecodingKey::from_ec_pem(pem)),
+        AlgorithmFamily::Ed => Some(DecodingKey::from_ed_pem(pem)),
     }
 }
 
 /// Parses a private key, and derives its public key. `jsonwebtoken` can neither do that nor read SEC 1 keys.
 fn key_pair(algorithm: Algorithm, file: &[u8]) -> Result<(EncodingKey, DecodingKey), String> {
-    use Algorithm::{
-        ES256, ES384, EdDSA, HS256, HS384, HS512, PS256, PS384, PS512, RS256, RS384, RS512,
-    };
     let der = || private_key_der(file).ok_or("expected an unencrypted private key in PEM format");
     let rejected = |error: KeyRejected| format!("wrong type or size of key ({error})");
-    let ec = |method, curve| {
-        let (der, random) = (der()?, SystemRandom::new());
-        let parse =
-            |der: Vec<u8>| EcdsaKeyPair::from_pkcs8(method, &der, &random).map(|it| (it, der));
-        let wrapped = sec1_to_pkcs8(&der, curve);
-        let (pair, der) = parse(der).or_else(|_not_pkcs8| parse(wrapped)).map_err(rejected)?;
-        Ok((EncodingKey::from_ec_der(&der), DecodingKey::from_ec_der(pair.public_key().as_ref())))
+    let ec = |method| {
+        let pair = EcdsaKeyPair::from_private_key_der(method, &der()?).map_err(rejected)?;
+        let pkcs8 = pair.to_pkcs8v1().map_err(|error| error.to_string())?;
+        let public = DecodingKey::from_ec_der(pair.public_key().as_ref());
+        Ok((EncodingKey::from_ec_der(pkcs8.as_ref()), public))
     };
-    match algorithm {
-        HS256 | HS384 | HS512 if file.is_empty() => Err("the file is empty".to_owned()),
-        HS256 | HS384 | HS512 => {
-            Ok((EncodingKey::from_secret(file), DecodingKey::from_secret(file)))
+    match algorithm.family() {
+        AlgorithmFamily::Hmac => {
+            let keys = EncodingKey::from_secret(file)
+                .and_then(|key| Ok((key, DecodingKey::from_secret(file)?)));
+            keys.map_err(|_empty| "the file is empty".to_owned())
         }
-        RS256 | RS384 | RS512 | PS256 | PS384 | PS512 => {
+        AlgorithmFamily::Rsa => {
             let der = der()?;
             let pair =
                 RsaKeyPair::from_der(&der).or_else(|_not_pkcs1| RsaKeyPair::from_pkcs8(&der));
-            let pair = pair.map_err(|_rejected| "expected an RSA key of 2048 to 4096 bits")?;
+            let pair = pair.map_err(|_rejected| "expected an RSA key of 2048 to 8192 bits")?;
             let key = EncodingKey::from_rsa_pem(file).map_err(|error| error.to_string())?;
             Ok((key, DecodingKey::from_rsa_der(pair.public_key().as_ref())))
         }
-        ES256 => ec(&signature::ECDSA_P256_SHA256_FIXED_SIGNING, P256),
-        ES384 => ec(&signature::ECDSA_P384_SHA384_FIXED_SIGNING, P384),
-        EdDSA => {
+        AlgorithmFamily::Ec if algorithm == Algorithm::ES256 => {
+            ec(&signature::ECDSA_P256_SHA256_FIXED_SIGNING)
+        }
+        AlgorithmFamily::Ec => ec(&signature::ECDSA_P384_SHA384_FIXED_SIGNING),
+        AlgorithmFamily::Ed => {
             let der = der()?;
             let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der).map_err(rejected)?;
             Ok((
@@ -164,18 +153,4 @@ fn private_key_der(pem: &[u8]) -> Option<Vec<u8>> {
     let (_before, rest) = std::str::from_utf8(pem).ok()?.split_once("PRIVATE KEY-----")?;
     let (body, _after) = rest.split_once("-----END")?;
     BASE64.decode(body.split_whitespace().collect::<String>()).ok()
-}
-
-/// Wraps an `EC PRIVATE KEY`, which OpenSSL and cfssl generate, in a PKCS #8 structure.
-fn sec1_to_pkcs8(key: &[u8], curve: &[u8]) -> Vec<u8> {
-    const SEQUENCE: u8 = 0x30;
-    const OCTET_STRING: u8 = 0x04;
-    const VERSION: &[u8] = b"\x02\x01\x00";
-    // A key that is too long for this encoding is on another curve, and is rejected either way.
-    let element = |tag, content: &[u8]| match u8::try_from(content.len()).unwrap_or(u8::MAX) {
-        short @ ..0x80 => [&[tag, short], content].concat(),
-        long => [&[tag, 0x81, long], content].concat(),
-    };
-    let algorithm = element(SEQUENCE, &[EC_PUBLIC_KEY, curve].concat());
-    element(SEQUENCE, &[VERSION, &algorithm, &element(OCTET_STRING, key)].concat())
 }

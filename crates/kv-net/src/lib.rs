@@ -17,7 +17,7 @@ mod incoming_body;
 mod percent;
 mod port;
 mod request_memory;
-#[cfg(feature = "tls-minimal")]
+#[cfg(feature = "tls")]
 pub mod tls;
 mod wake_flag;
 mod write_coalescing;

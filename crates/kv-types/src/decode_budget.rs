@@ -76,7 +76,7 @@ mod tests {
         let tiny = |count: usize| {
             let get = TransactionOperation::Get { key: bytes::Bytes::new() };
             let transaction = Transaction { then: vec![get; count], ..Transaction::default() };
-            let frame = postcard::to_stdvec(&transaction).unwrap();
+            let frame = postcard::to_vec(&transaction).unwrap();
             let read = || postcard::from_bytes::<Transaction>(&frame);
             (read_frame(frame.len(), read).is_ok(), read().is_ok())
         };

@@ -3,6 +3,7 @@
 use std::ops::Deref;
 
 use bytes::Bytes;
+use postcard::UnexpectedEnd;
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned, de::Error as _,
     ser::Error as _,
@@ -33,7 +34,7 @@ impl<T> Deref for Growing<T> {
 
 impl<T: Serialize> Serialize for Growing<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let bytes = postcard::to_allocvec(&self.0).map_err(S::Error::custom)?;
+        let bytes = postcard::to_vec(&self.0).map_err(S::Error::custom)?;
         serializer.serialize_bytes(&bytes)
     }
 }
@@ -60,27 +61,27 @@ struct ZeroPadded<'a> {
 
 impl<'de> postcard::de_flavors::Flavor<'de> for ZeroPadded<'de> {
     type Remainder = ();
-    type Source = ();
+    type PopError = UnexpectedEnd;
+    type FinalizeError = !;
 
-    fn pop(&mut self) -> postcard::Result<u8> {
+    fn pop(&mut self) -> Result<u8, UnexpectedEnd> {
         let Some((first, rest)) = self.left.split_first() else {
             let padding = self.padding.checked_sub(1);
-            self.padding = padding.ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
+            self.padding = padding.ok_or(UnexpectedEnd)?;
             return Ok(0);
         };
         self.left = rest;
         Ok(*first)
     }
 
-    fn try_take_n(&mut self, count: usize) -> postcard::Result<&'de [u8]> {
+    fn try_take_n(&mut self, count: usize) -> Result<&'de [u8], UnexpectedEnd> {
         // Only whole fields may be missing: a length from the input must be followed by its data.
-        let (taken, rest) =
-            self.left.split_at_checked(count).ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
+        let (taken, rest) = self.left.split_at_checked(count).ok_or(UnexpectedEnd)?;
         self.left = rest;
         Ok(taken)
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), !> {
         Ok(())
     }
 }
@@ -126,8 +127,8 @@ mod tests {
             bytes: Bytes::from_static(b"ab"),
         });
         // The byte after the struct must not be read as part of it.
-        let from_new = postcard::to_allocvec(&(&new, 7_u8)).unwrap();
-        let from_old = postcard::to_allocvec(&(&old, 7_u8)).unwrap();
+        let from_new = postcard::to_vec(&(&new, 7_u8)).unwrap();
+        let from_old = postcard::to_vec(&(&old, 7_u8)).unwrap();
         assert_eq!(postcard::from_bytes::<(Growing<Old>, u8)>(&from_new).unwrap(), (old, 7));
         let expected = New { number: 300, text: "x".to_owned(), ..New::default() };
         let read = postcard::from_bytes::<(Growing<New>, u8)>(&from_old).unwrap();
@@ -137,14 +138,14 @@ mod tests {
 
     #[test]
     fn list_cannot_be_made_of_padding() {
-        let length_only = postcard::to_allocvec(&Growing(1_000_000_u64)).unwrap();
+        let length_only = postcard::to_vec(&Growing(1_000_000_u64)).unwrap();
         assert!(postcard::from_bytes::<Growing<Vec<u64>>>(&length_only).is_err());
     }
 
     #[test]
     fn truncated_field_is_rejected() {
-        let bytes = postcard::to_allocvec(&Old { number: 1, text: "text".to_owned() }).unwrap();
-        let cut = postcard::to_allocvec(&Bytes::copy_from_slice(&bytes[..3])).unwrap();
+        let bytes = postcard::to_vec(&Old { number: 1, text: "text".to_owned() }).unwrap();
+        let cut = postcard::to_vec(&Bytes::copy_from_slice(&bytes[..3])).unwrap();
         assert!(postcard::from_bytes::<Growing<Old>>(&cut).is_err());
     }
 }

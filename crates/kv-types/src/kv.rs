@@ -19,7 +19,7 @@ pub const CLIENT_FRAME_BYTES: usize = 32 * 1024 * 1024;
 /// Returns the size of a message in a frame.
 #[doc(hidden)]
 pub fn encoded_len(message: &impl Serialize) -> usize {
-    postcard::experimental::serialized_size(message).unwrap_or(usize::MAX)
+    postcard::serialized_size(message).unwrap_or(usize::MAX)
 }
 
 /// A request with its timeout.

@@ -61,7 +61,7 @@ mod tests {
     #[test]
     fn only_the_named_input_is_shared() {
         let update = Update { key: "key".into(), value: "value".into(), ..Update::default() };
-        let input = Bytes::from(postcard::to_stdvec(&update).unwrap());
+        let input = Bytes::from(postcard::to_vec(&update).unwrap());
         let read = || postcard::from_bytes::<Update>(&input).unwrap();
         let other = Bytes::copy_from_slice(&input);
         for (decoded, is_shared) in

@@ -265,9 +265,9 @@ mod tests {
     #[test]
     fn decoder_rejects_deep_nesting_and_recovers() {
         for _ in 0..3 {
-            let fits = postcard::to_allocvec(&nested(NESTING_MAX)).unwrap();
+            let fits = postcard::to_vec(&nested(NESTING_MAX)).unwrap();
             assert_eq!(postcard::from_bytes::<Transaction>(&fits).unwrap(), nested(NESTING_MAX));
-            let deep = postcard::to_allocvec(&nested(NESTING_MAX + 1)).unwrap();
+            let deep = postcard::to_vec(&nested(NESTING_MAX + 1)).unwrap();
             assert!(postcard::from_bytes::<Transaction>(&deep).is_err());
         }
         // A hostile request needs only three bytes per level.
@@ -282,7 +282,7 @@ mod tests {
                 let result = TransactionResult { succeeded: true, results: vec![inner] };
                 Response::Transaction { revision: 1, result: Nested::new(result) }
             });
-            postcard::from_bytes::<Response>(&postcard::to_allocvec(&response).unwrap()).is_ok()
+            postcard::from_bytes::<Response>(&postcard::to_vec(&response).unwrap()).is_ok()
         };
         assert!(decodes(NESTING_MAX));
         assert!(!decodes(NESTING_MAX + 1));

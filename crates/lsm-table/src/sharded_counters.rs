@@ -87,7 +87,7 @@ impl Drop for Claim {
 fn claim() -> usize {
     let shard = CLAIM.try_with(|claim| {
         let free = |claimed: u32| (claimed != u32::MAX).then(|| claimed | (claimed + 1));
-        let before = CLAIMED.fetch_update(Ordering::Acquire, Ordering::Relaxed, free);
+        let before = CLAIMED.try_update(Ordering::Acquire, Ordering::Relaxed, free);
         let shard = before.map_or(SHARED, |claimed| claimed.trailing_ones() as usize);
         claim.0.set(shard);
         shard

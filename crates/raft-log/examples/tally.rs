@@ -62,7 +62,7 @@ impl Tally {
     fn save(&self, file: &Path) -> Result {
         let dir = file.parent().ok_or("no directory")?;
         let mut new = tempfile::NamedTempFile::new_in(dir)?;
-        new.write_all(&postcard::to_stdvec(self)?)?;
+        new.write_all(&postcard::to_vec(self)?)?;
         new.as_file().sync_all()?;
         new.persist(file)?;
         Ok(fs::File::open(dir)?.sync_all()?)
@@ -191,7 +191,7 @@ pub(crate) async fn run(arguments: &[String]) -> Result {
                 let Some(meta) = raft.snapshot_meta(tally.applied) else { continue };
                 let mut membership = Vec::new();
                 codec::encode_membership_into(&meta.membership, &mut membership);
-                drop(reply.send(postcard::to_stdvec(&(
+                drop(reply.send(postcard::to_vec(&(
                     &tally,
                     meta.pos,
                     meta.membership_at,

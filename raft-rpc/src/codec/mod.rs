@@ -32,6 +32,7 @@ use std::{
 use bytes::{Buf as _, BufMut as _, BytesMut};
 use kv_net::{Io, MemoryGrant, RequestMemory, Reservation, buffers::rewind};
 use kv_types::{CLIENT_FRAME_BYTES, CURRENT_VERSION, Since, decode_budget};
+use postcard::{BufferFull, SerializerError};
 use serde::{Serialize, de::DeserializeOwned};
 use tarpc::{ClientMessage, Request as RpcRequest, Response as RpcResponse, ServerError};
 use tokio_util::codec::{Decoder, Encoder, Framed};
@@ -463,7 +464,7 @@ fn write_frame<'a, M: Serialize + 'a>(
         Some(message) => {
             postcard::serialize_with_flavor(message, BufferFlavor { buffer: &mut *buffer, end_max })
         }
-        None if buffer.len() > end_max => Err(postcard::Error::SerializeBufferFull),
+        None if buffer.len() > end_max => Err(SerializerError::PushError(BufferFull)),
         None => Ok(()),
     };
     let result = match written {
@@ -477,7 +478,7 @@ fn write_frame<'a, M: Serialize + 'a>(
             },
             Err(_wide) => Err(FrameError::DoesNotFit { limit: max_frame_bytes }),
         },
-        Err(postcard::Error::SerializeBufferFull) => {
+        Err(SerializerError::PushError(BufferFull)) => {
             Err(FrameError::DoesNotFit { limit: max_frame_bytes })
         }
         Err(error) => Err(FrameError::Malformed { length: 0, reason: error.to_string() }),
@@ -518,8 +519,8 @@ fn take_frame(
 
 fn read_message<M: DeserializeOwned>(body: &[u8], length: usize) -> Result<M, FrameError> {
     let malformed = |reason| FrameError::Malformed { length, reason };
-    let (message, rest) =
-        postcard::take_from_bytes(body).map_err(|error| malformed(error.to_string()))?;
+    let (message, rest) = postcard::take_from_bytes(body)
+        .map_err(|error| malformed(format!("its message cannot be decoded: {error:?}")))?;
     if !rest.is_empty() {
         return Err(malformed(format!("{} bytes are left after its message", rest.len())));
     }
@@ -538,20 +539,22 @@ struct BufferFlavor<'a> {
 
 impl postcard::ser_flavors::Flavor for BufferFlavor<'_> {
     type Output = ();
+    type PushError = BufferFull;
+    type FinalizeError = !;
 
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), BufferFull> {
         self.try_extend(&[byte])
     }
 
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), BufferFull> {
         if bytes.len() > self.end_max.saturating_sub(self.buffer.len()) {
-            return Err(postcard::Error::SerializeBufferFull);
+            return Err(BufferFull);
         }
         self.buffer.extend_from_slice(bytes);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), !> {
         Ok(())
     }
 }
@@ -568,7 +571,7 @@ mod tests {
             TimedRequest { timeout_ms: 1, request: Request::Admin(AdminRequest::Members) };
         let checked = |count: u64| {
             let batch = vec![request.clone(); usize::try_from(count).unwrap()];
-            let message = postcard::to_stdvec(&KvRequest::Execute { batch }).unwrap();
+            let message = postcard::to_vec(&KvRequest::Execute { batch }).unwrap();
             check_batch(&message, message.len()).map_err(|error| error.to_string())
         };
         assert_eq!(checked(BATCH_REQUESTS_MAX), Ok(()));
@@ -577,7 +580,7 @@ mod tests {
             refused.ends_with("a batch of 16385 requests, and at most 16384 are taken"),
             "{refused}"
         );
-        let others = postcard::to_stdvec(&KvRequest::Status {}).unwrap();
+        let others = postcard::to_vec(&KvRequest::Status {}).unwrap();
         assert!(check_batch(&others, others.len()).is_ok(), "not a batch");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs::File, io, os::unix::fs::FileExt as _};
 
-use ring::digest::{Context, SHA256};
+use aws_lc_rs::digest::{Context, SHA256};
 
 use super::{
     BRANCH, BUCKET, BUCKET_BYTES, CHECKED_BYTES, DIGEST_BYTES, ELEMENT_BYTES, HEADER_BYTES, LEAF,

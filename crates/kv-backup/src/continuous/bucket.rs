@@ -69,9 +69,6 @@ pub(super) fn open(location: &str) -> Result<Clients, BackupError> {
             }
         }
     }
-    // This fails only if a provider is installed already.
-    #[expect(deprecated, reason = "`ring` has no post-quantum algorithms, but builds in seconds")]
-    drop(rustls::crypto::ring::default_provider().install_default());
     // A few seconds of retries. `backup run` retries for longer, and reports that it does.
     let retry = RetryConfig { max_retries: 6, ..RetryConfig::default() };
     let builder = builder.with_bucket_name(bucket).with_retry(retry);

@@ -9,7 +9,6 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use kv_client_core::{Access, Credentials, ErrorKind, only, prefix};
 use kv_jsonl::Object;
 use kv_types::{AccessReport, KeyRange, Permission, ROOT, Secret, UserReport, show_name};
-use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::{builder, client, connect, connector, tls::nodes_require_tls};
 use crate::args::{
@@ -99,7 +98,7 @@ fn new_secret(args: &NewSecret, name: &str) -> Result<(Secret, Option<String>), 
         return Ok((Secret::Password(login::ask(&format!("New password of {name}"))?), None));
     }
     let mut random = [0; 32];
-    if SystemRandom::new().fill(&mut random).is_err() {
+    if aws_lc_rs::rand::fill(&mut random).is_err() {
         return Err(Failure::usage("the system gave no random numbers", "try again"));
     }
     let key = format!("kvk_{}", BASE64.encode(random));

@@ -2,8 +2,8 @@
 
 use std::{fmt, net::IpAddr, path::Path, time::Duration};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use kv_types::revocation::Subject;
-use ring::digest::{SHA256, digest};
 use rustls::{
     CertificateError,
     pki_types::{CertificateDer, ServerName},

@@ -17,8 +17,8 @@ use rustls::{
 
 use super::{Certificate, Holder, Validity, certificate::parse, provider};
 
-const UNSUPPORTED_KEY: &str = "the key is malformed or of an unsupported type, such as ECDSA P-521: reissue the \
-    certificate with an ECDSA P-256 or P-384, Ed25519, or RSA key of 2048 to 4096 bits";
+const UNSUPPORTED_KEY: &str = "the key is malformed or of an unsupported type: reissue the certificate with an \
+    ECDSA P-256, P-384 or P-521 key, an Ed25519 key, or an RSA key of 2048 to 8192 bits";
 const ENCRYPTED_KEY: &str = "the key is encrypted: remove its passphrase with `openssl pkey`";
 const BOM: &str = "\u{feff}";
 

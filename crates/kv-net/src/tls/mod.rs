@@ -15,12 +15,6 @@ mod authority;
 mod certificate;
 mod connections;
 mod connector;
-#[cfg(feature = "tls")]
-mod ecdsa_sha512;
-#[cfg(not(feature = "tls"))]
-mod ecdsa_sha512 {
-    pub(super) const ALGORITHMS: [&dyn rustls::pki_types::SignatureVerificationAlgorithm; 0] = [];
-}
 mod extensions;
 mod files;
 mod protocols;
@@ -109,9 +103,8 @@ fn decode_name(text: &str) -> Option<String> {
     String::from_utf8(crate::percent::percent_decode(text)?.into()).ok()
 }
 
-#[expect(deprecated, reason = "the one with post-quantum algorithms takes minutes to build")]
 fn provider() -> CryptoProvider {
-    rustls::crypto::ring::default_provider()
+    rustls::crypto::aws_lc_rs::default_provider()
 }
 
 fn is_disconnect(error: &io::Error) -> bool {

@@ -4,16 +4,11 @@ use std::{path::Path, time::Duration};
 
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use webpki::{EndEntityCert, Error, VerifiedPath};
-use x509_parser::{
-    certificate::X509Certificate,
-    extensions::ParsedExtension,
-    oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA, OID_SIG_ECDSA_WITH_SHA512},
-};
+use x509_parser::{certificate::X509Certificate, extensions::ParsedExtension};
 
 use super::{
     Certificate, TlsError, Validity,
     certificate::parse,
-    ecdsa_sha512,
     extensions::{RelaxedChain, Usage},
     files::unusable,
     provider,
@@ -98,8 +93,7 @@ impl Roots {
         // webpki ignores the validity of the CA itself.
         let check_root = |path: &VerifiedPath<'_>| self.validity_of(path.anchor(), at).map(drop);
         let algorithms = provider().signature_verification_algorithms.all.iter();
-        let algorithms: Vec<_> =
-            algorithms.chain(&ecdsa_sha512::ALGORITHMS).map(|it| chain.adapt(*it)).collect();
+        let algorithms: Vec<_> = algorithms.map(|it| chain.adapt(*it)).collect();
         let algorithms: Vec<_> = algorithms.iter().map(|it| it as _).collect();
         let leaf = EndEntityCert::try_from(leaf)?;
         let path = leaf.verify_for_usage(
@@ -130,13 +124,10 @@ impl Roots {
     ) -> Result<Vec<Validity>, Error> {
         let der = certificate.chain().first().ok_or(Error::BadDer)?;
         let leaf = parse(der).map_err(|_malformed| Error::BadDer)?;
-        let is_sha1 = [OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA]
-            .contains(&leaf.signature_algorithm.algorithm);
         let vouches = |root: &CertificateDer<'_>, anchor: &TrustAnchor<'_>| {
             root == der
                 || parse(root).is_ok_and(|root| {
-                    !is_sha1
-                        && anchor.name_constraints.is_none()
+                    anchor.name_constraints.is_none()
                         && (root.is_ca() || root.version().0 == 0)
                         && root.subject().as_raw() == leaf.issuer().as_raw()
                         && is_signed_by(&leaf, &root)
@@ -191,12 +182,10 @@ pub(super) const fn unix_time(seconds: u64) -> UnixTime {
 }
 
 fn is_signed_by(leaf: &X509Certificate<'_>, root: &X509Certificate<'_>) -> bool {
-    if leaf.signature_algorithm.algorithm != OID_SIG_ECDSA_WITH_SHA512 {
-        return leaf.verify_signature(Some(root.public_key())).is_ok();
-    }
     let (key, signature) = (&root.public_key().subject_public_key.data, &leaf.signature_value.data);
     let signed = leaf.tbs_certificate.as_ref();
-    ecdsa_sha512::ALGORITHMS.iter().any(|it| it.verify_signature(key, signed, signature).is_ok())
+    let algorithms = provider().signature_verification_algorithms.all;
+    algorithms.iter().any(|it| it.verify_signature(key, signed, signature).is_ok())
 }
 
 pub(super) fn check_time(validity: Validity, time: UnixTime) -> Result<Validity, Error> {

@@ -179,7 +179,7 @@ fn translate(error: webpki::Error) -> CertificateError {
         Error::UnsupportedCertVersion => indirect("of X.509 version 1", "with a subjectAltName"),
         Error::CaUsedAsEndEntity => indirect("marked as a CA", "with CA:FALSE"),
         Error::UnsupportedSignatureAlgorithmContext(_) => {
-            other("has an unsupported signature, such as SHA-1 or ECDSA P-521".to_owned())
+            other("has an unsupported signature, such as SHA-1".to_owned())
         }
         error => other(format!("is not accepted: {error}")),
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jsonwebtoken::{Header, Validation, errors::ErrorKind, get_current_timestamp};
+use jsonwebtoken::{Header, Validation, errors::ErrorKind};
 use kv_config::auth::JwtConfig;
 use kv_types::LoginRefusal;
 use serde::Deserialize;
@@ -17,9 +17,7 @@ pub(super) struct Claims {
     pub(super) username: String,
     /// Some issuers write every number with a fraction or an exponent.
     revision: f64,
-    /// The library skips a time that it cannot parse (CVE-2026-25537), so the optional ones are parsed here.
-    #[serde(default)]
-    nbf: f64,
+    /// etcd refuses a token in which this is not a number, and the library ignores it.
     #[serde(default, rename = "iat")]
     _issued_at: f64,
 }
@@ -56,12 +54,12 @@ pub(super) fn sign(
 pub(super) fn verify(config: &JwtConfig, token: &str) -> Result<Claims, &'static str> {
     let mut validation = Validation::new(config.algorithm);
     validation.set_required_spec_claims(&["exp"]);
-    (validation.leeway, validation.validate_aud) = (0, false);
+    (validation.leeway, validation.validate_nbf, validation.validate_aud) = (0, true, false);
     match jsonwebtoken::decode::<Claims>(token, &config.verifying_key, &validation) {
-        Ok(token) if token.claims.nbf.round() > get_current_timestamp() as f64 => {
+        Ok(token) => Ok(token.claims),
+        Err(error) if *error.kind() == ErrorKind::ImmatureSignature => {
             Err("the JWT is not valid yet: check its claim nbf, and the clocks")
         }
-        Ok(token) => Ok(token.claims),
         Err(error) if *error.kind() == ErrorKind::ExpiredSignature => Err(refusal::EXPIRED),
         Err(_) => Err(
             "the JWT is invalid: check its method and key, and the claims username, revision and exp; \
@@ -129,7 +127,8 @@ mod tests {
         let claims = json!({ "username": "ci", "revision": 1.0, "exp": exp, "aud": "etcd" });
         assert!(is_valid(Algorithm::RS256, key, &claims));
         assert!(!is_valid(Algorithm::RS384, key, &claims), "another method");
-        let public = EncodingKey::from_secret(&fs::read(format!("{KEYS}/rsa.pub")).unwrap());
+        let public =
+            EncodingKey::from_secret(&fs::read(format!("{KEYS}/rsa.pub")).unwrap()).unwrap();
         assert!(!is_valid(Algorithm::HS256, &public, &claims), "the public key as a secret");
         for claim in ["username", "revision", "exp"] {
             let mut claims = claims.clone();

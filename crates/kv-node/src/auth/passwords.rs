@@ -11,12 +11,12 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use aws_lc_rs::hmac;
 use kv_net::Reservation;
 use kv_replica::pipeline::{Source, Throttle};
 use kv_runtime::spawn_blocking;
 use kv_types::{Fault, LoginRefusal, Overload};
 use parking_lot::Mutex;
-use ring::hmac;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, sleep, timeout},

@@ -9,9 +9,9 @@
 //! SALT and HASH are in base64 without padding, as in the PHC string format.
 
 use argon2::{Algorithm, Argon2, Params, Version};
+use aws_lc_rs::{digest, hmac};
 use base64::{Engine as _, prelude::BASE64_STANDARD_NO_PAD as BASE64};
 use kv_types::{BCRYPT_COST_MAX, Redacted, bcrypt_cost};
-use ring::{digest, hmac, rand::SecureRandom as _};
 
 const PASSWORD: &str = "$argon2id$v=19$m=19456,t=2,p=1$";
 const KEY: &str = "$sha256$";
@@ -23,7 +23,7 @@ pub(super) fn random<const BYTES: usize>() -> [u8; BYTES] {
         return std::array::from_fn(|_| kv_runtime::entropy().to_le_bytes()[0]);
     }
     let mut bytes = [0; BYTES];
-    ring::rand::SystemRandom::new().fill(&mut bytes).expect("the system gives random bytes");
+    aws_lc_rs::rand::fill(&mut bytes).expect("the system gives random bytes");
     bytes
 }
 

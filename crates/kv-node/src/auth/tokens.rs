@@ -11,10 +11,10 @@
 
 use std::time::Duration;
 
+use aws_lc_rs::hmac;
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use kv_state::access::UserId;
 use kv_types::TokenId;
-use ring::hmac;
 
 /// The tolerated clock skew between nodes.
 pub(super) const SKEW: Duration = Duration::from_secs(60);

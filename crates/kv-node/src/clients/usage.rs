@@ -34,7 +34,7 @@ impl Counted {
     pub(super) fn add(count: &Arc<AtomicU64>, amount: u64, max: Option<u64>) -> Result<Self, u64> {
         let add =
             |now: u64| now.checked_add(amount).filter(|sum| max.is_none_or(|max| *sum <= max));
-        count.fetch_update(Relaxed, Relaxed, add).map(|_| Self(Arc::clone(count), amount))
+        count.try_update(Relaxed, Relaxed, add).map(|_| Self(Arc::clone(count), amount))
     }
 
     /// Takes over another part of the same count.

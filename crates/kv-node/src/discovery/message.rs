@@ -2,13 +2,13 @@
 
 use std::io;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kv_net::Io;
 use kv_replica::takeover::Notice;
 use kv_types::EtcdImport;
 use raft_core::{LogIndex, LogPos, Membership, NodeId, codec};
 use raft_rpc::{Hello, Purpose, handshake};
-use ring::digest::{SHA256, digest};
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned, de::Error as _,
 };

@@ -82,7 +82,7 @@ impl Takeovers {
             Query::Found(voters) => message::send(io, &self.found(&voters).await).await,
             Query::Rejoin(lineage) => message::send(io, &self.rejoin(lineage).await).await,
             Query::Read(read) => {
-                let page = postcard::to_stdvec(&self.read(read).await).map_err(io::Error::other)?;
+                let page = postcard::to_vec(&self.read(read).await).map_err(io::Error::other)?;
                 message::send_bytes(io, &page).await
             }
         }

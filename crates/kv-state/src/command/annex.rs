@@ -8,6 +8,7 @@ use super::{
     CommandError, KIND_ANNEX, Operation,
     envelope::{split_annex, wrapper},
     fields::put_len,
+    put_wire,
 };
 
 /// An addition to a command. The order of the variants is the format in the log.
@@ -43,16 +44,16 @@ pub fn with_annex(command: &[u8], annex: &Annex) -> Bytes {
     let length = encoded_len(annex);
     let mut out = wrapper(KIND_ANNEX, 6 + length, command);
     put_len(&mut out, length);
-    postcard::to_io(annex, (&mut out).writer()).expect("serializing plain data cannot fail");
+    put_wire(&mut out, length, annex);
     out.put_slice(command);
     out.freeze()
 }
 
 /// Decodes the annex of an encoded command, if it has one.
 pub(crate) fn annex_of(command: &[u8]) -> Result<Option<Annex>, CommandError> {
-    let decode = |annex| match postcard::take_from_bytes(annex) {
-        Ok((annex, [])) => Ok(annex),
-        Ok(_) | Err(_) => Err(CommandError::Malformed { field: "annex" }),
+    let decode = |annex| {
+        postcard::from_bytes_exact(annex)
+            .map_err(|_malformed| CommandError::Malformed { field: "annex" })
     };
     split_annex(command).0.map(decode).transpose()
 }

@@ -404,11 +404,17 @@ fn encode_update(kind: u8, tag: Option<SessionTag>, update: &Update, value: &[u8
 }
 
 fn encode_wire(kind: u8, tag: Option<SessionTag>, body: &impl Serialize) -> Bytes {
-    const INFALLIBLE: &str = "serializing plain data cannot fail";
-    let mut out =
-        header(kind, tag, postcard::experimental::serialized_size(body).expect(INFALLIBLE));
-    postcard::to_io(body, (&mut out).writer()).expect(INFALLIBLE);
+    let length = kv_types::encoded_len(body);
+    let mut out = header(kind, tag, length);
+    put_wire(&mut out, length, body);
     out.freeze()
+}
+
+/// Appends the encoding of `body`, which takes `length` bytes.
+fn put_wire(out: &mut BytesMut, length: usize, body: &impl Serialize) {
+    let start = out.len();
+    out.resize(start + length, 0);
+    postcard::to_slice(body, &mut out[start..]).expect("serializing plain data cannot fail");
 }
 
 fn decode_wire<T: DeserializeOwned>(

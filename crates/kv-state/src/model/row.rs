@@ -54,7 +54,8 @@ pub(crate) fn take_format(reader: &mut Reader<'_>, newest: u8) -> Result<u8, Dec
 
 /// Encodes a row of the `meta` partition that is a format byte and a struct.
 pub(crate) fn encode_struct(row: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(row, vec![STRUCT_FORMAT]).expect("serializing plain data cannot fail")
+    postcard::serialize_with_flavor(row, vec![STRUCT_FORMAT])
+        .expect("serializing plain data cannot fail")
 }
 
 /// The inverse of [`encode_struct`].

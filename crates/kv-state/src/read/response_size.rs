@@ -64,7 +64,7 @@ fn check_changes(node: u64, response: &Response, bytes: usize) -> Option<Fault> 
     if bytes <= LIMIT / 2 || !matches!(response, Response::Changes { .. }) {
         return None;
     }
-    let size = postcard::experimental::serialized_size(response).ok().filter(|it| *it > LIMIT)?;
+    let size = postcard::serialized_size(response).ok().filter(|it| *it > LIMIT)?;
     let (what, setting) = ("what one revision has changed".to_owned(), "fixed".to_owned());
     Some(Fault::TooLarge { node, what, size: size as u64, limit: LIMIT as u64, setting })
 }

@@ -52,7 +52,7 @@ fn results_of_release_0_5_0_are_read_and_written() {
     assert_eq!(golden().len(), 17);
     for (name, bytes) in golden() {
         assert_eq!(outcome(postcard::from_bytes(&bytes).unwrap()), meaning(name), "{name}");
-        let written = postcard::to_allocvec(&forwarded_answer(meaning(name), true)).unwrap();
+        let written = postcard::to_vec(&forwarded_answer(meaning(name), true)).unwrap();
         assert_eq!(written, bytes, "{name}");
     }
 }

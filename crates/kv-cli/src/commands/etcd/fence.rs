@@ -18,7 +18,6 @@ use kv_types::{
     AccessBackup, AccessChange, IMPORT_MARKER, Redacted, RestoreMode, STANDBY_MARKER, UserBackup,
     WriteOperation,
 };
-use ring::rand::{SystemRandom, generate};
 
 use super::source::Source;
 use crate::failure::Failure;
@@ -38,10 +37,11 @@ async fn roles(kv: &Client) -> Result<Vec<String>, Failure> {
 impl Fence {
     /// Registers a new fence in this cluster.
     pub(super) async fn register(kv: &Client) -> Result<Self, Failure> {
-        let random = generate(&SystemRandom::new()).map_err(|error| {
+        let mut random = [0; 8];
+        aws_lc_rs::rand::fill(&mut random).map_err(|error| {
             Failure::io("random numbers", std::io::Error::other(error.to_string()))
         })?;
-        let fence = Self(fence::member_id(u64::from_be_bytes(random.expose())));
+        let fence = Self(fence::member_id(u64::from_be_bytes(random)));
         // In this order, no ticket appears after another process has tried to remove it.
         for role in [fence.ticket(), fence.record()] {
             kv.access().add_role(&role).await.map_err(Failure::Write)?;
