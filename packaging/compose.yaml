@@ -2,7 +2,7 @@
 name: kv
 
 x-node: &node
-  image: ${KV_IMAGE:-kv-server:0.7.0}
+  image: ${KV_IMAGE:-kv-server:0.8.0}
   # A node is named after its host.
   command:
     - --peers=kv-1=http://kv-1:4331,kv-2=http://kv-2:4331,kv-3=http://kv-3:4331

@@ -80,7 +80,7 @@ spec:
                   matchLabels: {app.kubernetes.io/name: kv}
       containers:
         - name: kv
-          image: kv-server:0.7.0
+          image: kv-server:0.8.0
           terminationMessagePolicy: FallbackToLogsOnError
           env:
             - name: POD
@@ -130,7 +130,7 @@ spec:
             - {name: tls, mountPath: /tls, readOnly: true}
         # One pod writes the backup, and the others stand by.
         - name: backup
-          image: kv-server:0.7.0
+          image: kv-server:0.8.0
           terminationMessagePolicy: FallbackToLogsOnError
           command: [/bin/kvctl, backup, run]
           args:
