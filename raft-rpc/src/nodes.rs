@@ -23,7 +23,7 @@ pub use crate::{
     codec::pacing::SendBacklog,
     link::packet_bytes,
     typed::{
-        Leader, LeaderClient, LeaderRequest, LeaderResponse, Replication, ReplicationClient,
+        Leader, LeaderClient, LeaderRequest, LeaderResponse, Reads, Replication, ReplicationClient,
         ReplicationRequest, ReplicationResponse, Speed, Write,
     },
 };
@@ -97,7 +97,10 @@ pub async fn serve_leader(
             }
             LeaderRequest::Administer { .. } => LeaderResponse::Administer(Err(fault)),
             LeaderRequest::Query { .. } => LeaderResponse::Query(Err(fault)),
-            LeaderRequest::Measure {} | LeaderRequest::Echo { .. } => return None,
+            LeaderRequest::Read { .. } => LeaderResponse::Read(Err(fault)),
+            LeaderRequest::Measure {} | LeaderRequest::Echo { .. } | LeaderRequest::Access {} => {
+                return None;
+            }
         })
     };
     let transport = paced_server_transport(io, version, max_frame_bytes);

@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use kv_types::{
-    AdminRequest, Growing, LoggedIn, Login, ManageRequest, ManageResponse, NodeDescription,
-    NodeQuery, NodeReply, NodeStatus, OVERLOAD_VERSION, Outcome, Response, Since, TTL_VERSION,
-    TYPED_VERSION, TimedRequest, WatchRequest, ttl::Ttls,
+    AdminRequest, FORWARDED_READS_VERSION, Growing, LoggedIn, Login, ManageRequest, ManageResponse,
+    NodeDescription, NodeQuery, NodeReply, NodeStatus, OVERLOAD_VERSION, Outcome, Response, Since,
+    TTL_VERSION, TYPED_VERSION, TimedRequest, WatchRequest, ttl::Ttls,
 };
 use raft_core::peer::Packet;
 use serde::{Deserialize, Serialize};
@@ -53,6 +53,25 @@ pub trait Leader {
     async fn measure() -> Option<Speed>;
     /// Returns its argument, by which the caller measures the link.
     async fn echo(padding: Bytes) -> Bytes;
+    /// Serves linearizable reads, in the encoding of the nodes. The caller authorizes them.
+    async fn read(batch: Vec<Bytes>, timeout_ms: u32) -> Outcome<Reads>;
+    /// Returns the users and roles, in the state machine's encoding.
+    async fn access() -> Bytes;
+}
+
+/// The responses to forwarded reads, and the state that has served them.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Reads {
+    /// The responses, in the order of the reads.
+    pub outcomes: Vec<Outcome>,
+    /// The applied log index.
+    pub index: u64,
+    /// The revision at that index.
+    pub revision: u64,
+    /// The log index of the last change to the users and roles.
+    pub access_epoch: u64,
+    /// The encoded membership, if a read has asked for the members.
+    pub membership: Option<Bytes>,
 }
 
 /// The measured capacity of a node's machine.
@@ -106,6 +125,7 @@ impl Since for LeaderRequest {
         match self {
             Self::Write { .. } | Self::Administer { .. } | Self::Query { .. } => TYPED_VERSION,
             Self::Measure {} | Self::Echo { .. } => OVERLOAD_VERSION,
+            Self::Read { .. } | Self::Access {} => FORWARDED_READS_VERSION,
         }
     }
 }
@@ -144,7 +164,7 @@ impl Since for LeaderResponse {
             Self::Write(batch) => batch.iter_mut().for_each(|it| translate(it, version)),
             Self::Administer(outcome) => translate(outcome, version),
             Self::Query(outcome) => translate(outcome, version),
-            Self::Measure(_) | Self::Echo(_) => {}
+            Self::Measure(_) | Self::Echo(_) | Self::Read(_) | Self::Access(_) => {}
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Protocol versions 11 and 12: their wire format, and the same calls to a node of an earlier release.
+//! Protocol versions 11 to 13: their wire format, and the same calls to a node of an earlier release.
 
 #![cfg(test)]
 
@@ -191,6 +191,23 @@ fn messages_of_version_12_match_golden_bytes() {
     assert_eq!(found, std::fs::read_to_string(path).unwrap());
 }
 
+/// `BLESS=overwrite` rewrites the file while the version is unreleased.
+#[test]
+fn messages_of_version_13_match_golden_bytes() {
+    let mut found = String::new();
+    add(&mut found, LeaderRequest::Read { batch: vec!["x".into()], timeout_ms: 9 });
+    let (outcomes, membership) = (vec![Err(Fault::Timeout { node: 2 })], Some("m".into()));
+    let reads = Reads { outcomes, index: 7, revision: 5, access_epoch: 3, membership };
+    add(&mut found, LeaderResponse::Read(Ok(reads)));
+    add(&mut found, LeaderRequest::Access {});
+    add(&mut found, LeaderResponse::Access("x".into()));
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/v13.txt");
+    if std::env::var_os("BLESS").is_some() {
+        std::fs::write(&path, &found).unwrap();
+    }
+    assert_eq!(found, std::fs::read_to_string(path).unwrap());
+}
+
 /// Responds to the command `n` with outcome `n`, and passes on the messages that it receives.
 #[derive(Clone)]
 struct Service(mpsc::Sender<Vec<Packet>>);
@@ -216,6 +233,14 @@ impl Leader for Service {
 
     async fn echo(self, _: Context, padding: Bytes) -> Bytes {
         padding
+    }
+
+    async fn read(self, _: Context, _: Vec<Bytes>, _: u32) -> Outcome<Reads> {
+        Err(Overload::ReadQueue.at(2))
+    }
+
+    async fn access(self, _: Context) -> Bytes {
+        Bytes::new()
     }
 }
 

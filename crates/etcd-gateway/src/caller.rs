@@ -12,10 +12,8 @@ use futures::{Stream, StreamExt as _, stream};
 use kv_net::when_woken;
 use kv_service::{Account, Charge, NodeView, Op, Operation, RequestContext, Service};
 use kv_state::{access::Need, jobs::Applied};
-use kv_types::{
-    Consistency, Fault, GetRequest, Login, Outcome, Request, Response, Success, WriteOperation,
-    WriteRequest,
-};
+use kv_types::{Fault, Login, Outcome, Request, Response, Success, WriteOperation, WriteRequest};
+use tokio::time::Instant;
 use tonic::Status;
 
 use crate::{
@@ -231,6 +229,12 @@ impl Caller {
         self.service().barrier(self.timeout).await.map_err(|error| self.reject(&error))
     }
 
+    /// Returns a revision that includes every write that was acknowledged before the call. The users, roles and alarms are then
+    /// as recent, but this node need not have applied the keys.
+    pub(crate) async fn refresh(&self) -> GrpcResult<u64> {
+        self.service().refresh(self.timeout).await.map_err(|error| self.reject(&error))
+    }
+
     /// Like [`barrier`](Self::barrier), for methods that etcd serves without a quorum. These fall back on the local state.
     pub(crate) async fn catch_up(&self) -> Applied {
         let mut roles = self.view().roles();
@@ -242,22 +246,16 @@ impl Caller {
         self.view().applied()
     }
 
-    /// Returns the newest revision that this node has applied or reported. It suits only responses that describe no state.
+    /// Returns the newest revision that this node knows of. It suits only responses that describe no state.
     pub(crate) fn revision(&self) -> u64 {
-        self.view().applied().revision.max(self.gateway.reported.load(Ordering::Relaxed))
+        self.view().known_revision().max(self.gateway.reported.load(Ordering::Relaxed))
     }
 
-    /// Waits briefly until this node has applied the revisions that it has reported. A partitioned node gives up.
+    /// Waits briefly until this node has applied the revisions that it has reported, unless it is far behind.
     pub(crate) async fn wait_for_reported(&self) {
         let reported = self.gateway.reported.load(Ordering::Relaxed);
-        if self.view().applied().revision < reported {
-            let get = GetRequest {
-                key: "\0".into(),
-                revision: None,
-                consistency: Consistency::AtLeast(reported),
-            };
-            let node = Self { timeout: LAG_MAX, ..self.as_node() };
-            drop(Box::pin(node.call_native(Request::Get(get))).await);
+        if self.view().applied().revision < reported && !self.service().is_behind() {
+            drop(Box::pin(self.service().await_revision(reported, Instant::now() + LAG_MAX)).await);
         }
     }
 }

@@ -65,6 +65,13 @@ pub(super) struct Admission {
     needs_turn: bool,
 }
 
+fn is_read_only_transaction(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Write(WriteRequest { operation: WriteOperation::Ordered(it), .. }) if it.only_reads()
+    )
+}
+
 /// Returns whether a request is a transaction that writes only while a restore is in progress.
 fn is_part_of_restore(request: &Request) -> bool {
     let Request::Write(WriteRequest { operation: WriteOperation::Transaction(txn), .. }) = request
@@ -273,7 +280,7 @@ impl Service {
     ) -> Result<(Action, Arc<AuthContext>), Fault> {
         let operation = op.label();
         let Op { mut request, ttls, timeout, is_serializable, .. } = op;
-        let (node, level) = (self.local.node(), level::needed(&request));
+        let (node, mut level) = (self.local.node(), level::needed(&request));
         if timeout.is_zero() {
             return Err(Fault::Timeout { node });
         }
@@ -282,6 +289,13 @@ impl Service {
         }
         if !standby::is_exempt(ctx, &request) {
             self.check_standby(ctx).await?;
+        }
+        // A node that lags may not have applied the cluster's feature level yet.
+        if level > Level::ONE && self.forwards_reads() && level > self.view.applied().level {
+            match is_read_only_transaction(&request) {
+                true => level = Level::ONE,
+                false => drop(Box::pin(self.barrier(timeout / 2)).await),
+            }
         }
         if level > Level::ONE
             && ctx.protocol.server_retries()
@@ -296,8 +310,9 @@ impl Service {
             if !ctx.protocol.is_etcd() {
                 check_native_name(change)?;
             }
-            let level = *self.dispatcher.consensus.level.borrow();
-            Box::pin(self.auth.prepare(auth, change, level)).await?;
+            let in_force = *self.dispatcher.consensus.level.borrow();
+            Box::pin(self.auth.prepare(auth, change, in_force)).await?;
+            level = level::needed(&request);
         }
 
         match ctx.protocol.is_etcd() {
@@ -307,7 +322,7 @@ impl Service {
             }
             false => validation::check(&self.local.limits, node, &request)?,
         }
-        self.dispatcher.check_level(level::needed(&request))?;
+        self.dispatcher.check_level(level)?;
 
         let annex = self.annex_of(ctx, &request, ttls)?;
 

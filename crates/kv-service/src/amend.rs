@@ -37,7 +37,7 @@ impl Service {
 /// Released native clients retry a storage error until their deadline, but `TooStale` only once on each node.
 pub(super) fn make_lag_retryable(read: &ReadRequest, error: &mut Fault) {
     if let Fault::TooStale { node, .. } = *error
-        && read.consistency() == Consistency::Linearizable
+        && !matches!(read.consistency(), Consistency::Stale { .. })
     {
         *error = Fault::Storage { node, reason: BEHIND.to_owned() };
     }

@@ -3,21 +3,23 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use kv_net::tls::{Certificate, Holder};
+use kv_replica::pipeline::RETRY_TIME_MAX;
 use kv_state::{access::Rules, level::Level};
 use kv_types::{
-    Fault, LoggedIn, Login, LoginRefusal, NAME_BYTES_MAX, Request, WriteOperation, WriteRequest,
+    Fault, LoggedIn, Login, LoginRefusal, NAME_BYTES_MAX, Request, Response, WriteOperation,
+    WriteRequest,
 };
 use tokio::time::timeout;
 
 use super::{ConnInfo, Op, Protocol, RequestContext, Service, Transport, WAIT_MAX};
 use kv_node::{
     auth::{AuthContext, Principal},
-    base::events::EventKind,
+    base::{events::EventKind, read_request::ReadRequest},
     dispatch::bootstrap::CLIENT_LEVEL,
 };
 
 /// How long a request waits for this node to apply the latest changes to users and roles.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 const LOGOUT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Service {
@@ -148,16 +150,27 @@ impl Service {
             // A node that is joining or being rebuilt knows no users yet. It would reject the right password, and then
             // throttle its owner.
             if self.auth.live.now().epoch() == 0 {
-                Box::pin(self.barrier(CATCH_UP_TIMEOUT)).await?;
+                Box::pin(self.refresh(CATCH_UP_TIMEOUT)).await?;
             }
             return self.auth.verify_secret(login, &ctx.conn.address, self.rules(ctx)).await;
         }
-        if let Ok(principal) = self.auth.verify_token(&login.token) {
+        if let Ok(principal) = self.auth.verify_token(&login.token, None) {
             return Ok(principal);
         }
         // Its user, key or extension may be newer than this node's state.
         Box::pin(self.catch_up()).await;
-        self.auth.verify_token(&login.token)
+        let extended_ms = Box::pin(self.expiry_at_leader(&login.token)).await;
+        self.auth.verify_token(&login.token, extended_ms)
+    }
+
+    /// Returns the expiry that a token has been extended to, if this node lags behind the leader.
+    async fn expiry_at_leader(&self, token: &str) -> Option<u64> {
+        let id = self.auth.token_id(token).filter(|_| !self.view.has_applied_forwarded())?;
+        let read = |deadline| self.dispatcher.read_anywhere(ReadRequest::TokenExpiry(id), deadline);
+        let Ok(Response::Count { count, .. }) = self.retry_read(RETRY_TIME_MAX, read).await else {
+            return None;
+        };
+        Some(count)
     }
 
     /// Returns whether passwords and tokens are accepted over the connection of a context.
@@ -169,28 +182,40 @@ impl Service {
             || settings.policies().auth.accepts_plaintext
     }
 
-    /// Returns whether this node's data may be outdated, and waiting is likely to change that.
+    /// Returns whether this node's data may be outdated, although it can reach a quorum.
     #[must_use]
     pub fn is_catching_up(&self) -> bool {
         self.dispatcher.is_catching_up()
     }
 
-    /// Waits until this node has applied all acknowledged writes. If it makes no progress, the local state has to do.
+    /// Returns whether this node passes its linearizable reads to the leader.
+    #[must_use]
+    pub fn forwards_reads(&self) -> bool {
+        self.dispatcher.forwards_reads()
+    }
+
+    /// Returns whether this node has long lacked entries that the cluster has committed.
+    #[must_use]
+    pub fn is_behind(&self) -> bool {
+        self.dispatcher.is_behind()
+    }
+
+    /// Like [`refresh`](Self::refresh), for a request that the local state has to serve if there is no quorum.
     pub async fn catch_up(&self) {
         if self.view.role().leader.is_none() && !self.is_catching_up() {
             return;
         }
-        let mut barrier = pin!(self.barrier(WAIT_MAX));
-        while timeout(CATCH_UP_TIMEOUT, &mut barrier).await.is_err()
+        let mut refreshed = pin!(self.refresh(WAIT_MAX));
+        while timeout(CATCH_UP_TIMEOUT, &mut refreshed).await.is_err()
             && self.view.role().leader.is_some()
             && self.is_catching_up()
         {}
     }
 
-    /// Like [`catch_up`](Self::catch_up), for a status, which is wanted most from a node that is behind.
+    /// Like [`catch_up`](Self::catch_up), for a status, which must not wait for long.
     pub async fn catch_up_briefly(&self) {
         if self.view.role().leader.is_some() {
-            drop(self.barrier(CATCH_UP_TIMEOUT).await);
+            drop(self.refresh(CATCH_UP_TIMEOUT).await);
         }
     }
 

@@ -95,10 +95,10 @@ impl<'a> Call<'a> {
             }
             self.retry_until_done(deadline, retry_until).await;
             if changes_access {
-                // Wait for the local apply, so that the next request sees the new permissions. If this node cannot apply, as with a
-                // full disk, the client must still learn in time that the change is committed.
+                // The next request must see the new permissions. If this node cannot learn them, the client must still be told
+                // in time that the change is committed.
                 let until = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
-                drop(Box::pin(service.dispatcher.read_internal(ReadRequest::Barrier, until)).await);
+                drop(Box::pin(service.dispatcher.read_anywhere(ReadRequest::Barrier, until)).await);
             }
         }
         let timeout = || Err(Fault::Timeout { node: service.local.node() }).into();
@@ -295,6 +295,10 @@ impl Service {
     /// Builds one attempt at a request. A write gets its user, and its origin if it will be audited.
     fn job(&self, pending: &Pending, scope: AuditScope) -> Job {
         match &pending.action {
+            // Native clients read the members to wait until a node has caught up.
+            Action::Read(ReadRequest::Members) if !pending.ctx.protocol.is_etcd() => {
+                Job::LocalRead(ReadRequest::Members, Arc::clone(&pending.auth))
+            }
             Action::Read(request) => Job::Read(request.clone(), Arc::clone(&pending.auth)),
             Action::Admin(request) => Job::Admin(request.clone()),
             Action::Write { command, return_previous, changes_access, operations, .. } => {

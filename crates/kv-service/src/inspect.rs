@@ -10,7 +10,10 @@ use kv_state::{
     level::Level,
 };
 use kv_telemetry::audit::{Record, ResponseRecord};
-use kv_types::{AccessBackup, Fault, Inspection, NodeDescription, NodeStatus};
+use kv_types::{
+    AccessBackup, Consistency, Fault, GetRequest, Inspection, NodeDescription, NodeStatus, Outcome,
+    Response,
+};
 use raft_core::{NodeId, RoleKind};
 use rustix::process::{Resource, getrlimit};
 use tokio::time::{Instant, sleep};
@@ -148,10 +151,43 @@ impl Service {
     /// # Errors
     /// There was no leader or quorum in time.
     pub async fn barrier(&self, timeout: Duration) -> Result<Applied, Fault> {
+        let barrier = |deadline| self.dispatcher.read_internal(ReadRequest::Barrier, deadline);
+        self.retry_read(timeout, barrier).await.map(|_| self.view.applied())
+    }
+
+    /// Like [`barrier`](Self::barrier), but a node that lags only learns the leader's revision, users and roles, which takes
+    /// one round trip. Returns that revision.
+    ///
+    /// # Errors
+    /// There was no leader or quorum in time.
+    pub async fn refresh(&self, timeout: Duration) -> Result<u64, Fault> {
+        let barrier = |deadline| self.dispatcher.read_anywhere(ReadRequest::Barrier, deadline);
+        self.retry_read(timeout, barrier).await.map(|_| self.view.known_revision())
+    }
+
+    /// Waits until this node has applied `revision`.
+    ///
+    /// # Errors
+    /// It has not by the deadline.
+    pub async fn await_revision(&self, revision: u64, deadline: Instant) -> Result<(), Fault> {
+        if self.view.applied().revision < revision {
+            let consistency = Consistency::AtLeast(revision);
+            let get = GetRequest { key: "\0".into(), revision: None, consistency };
+            self.dispatcher.read_internal(ReadRequest::Get(get), deadline).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes attempts at a read of the node's own, as for a client that does not retry.
+    pub(super) async fn retry_read<F: Future<Output = Outcome<Response>>>(
+        &self,
+        timeout: Duration,
+        read: impl Fn(Instant) -> F,
+    ) -> Outcome<Response> {
         let (begun, mut retries) = (Instant::now(), Retries::default());
         let mut retry_until = begun + retry_time(timeout, true);
         loop {
-            let result = self.dispatcher.read_internal(ReadRequest::Barrier, begun + timeout).await;
+            let result = read(begun + timeout).await;
             let attempt = Attempt {
                 node: self.local.id,
                 level: self.view.applied().level,
@@ -160,7 +196,7 @@ impl Service {
                 has_time: Instant::now() < retry_until,
             };
             match retries.decide(&attempt, Some(result.map(Into::into))) {
-                Decision::Respond(response) => return response.map(|_| self.view.applied()),
+                Decision::Respond(response) => return response?.into_response(),
                 Decision::Retry { .. } | Decision::NewSession => sleep(BARRIER_PAUSE).await,
             }
             retry_until = retry_until.min(Instant::now() + RETRY_TIME_MAX);
@@ -188,7 +224,7 @@ impl Service {
             let (node, reason) = (self.local.node(), INCOMPLETE.to_owned().into());
             return Err(Fault::ChangeRefused { node, reason, retry_after_ms: 0 });
         }
-        Ok((self.state.clone(), self.auth.live.now().backup()))
+        Ok((self.state.clone(), self.auth.live.applied().backup()))
     }
 
     /// Records the start of a long task, or its denial. The client may disconnect before the task ends.

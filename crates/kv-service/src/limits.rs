@@ -19,6 +19,7 @@ use tokio::time::sleep;
 use super::{
     Operation, Protocol, RequestContext, Service,
     admit::{Action, Pending},
+    authenticate::CATCH_UP_TIMEOUT,
 };
 
 /// The time that a delayed request keeps for its execution, or a quarter of its timeout if that is less.
@@ -167,7 +168,7 @@ impl Service {
         }
         // etcd's clients rotate among the nodes, so this one may not have applied the lock yet.
         if release.is_some() {
-            Box::pin(self.catch_up_briefly()).await;
+            drop(Box::pin(self.barrier(CATCH_UP_TIMEOUT)).await);
             if self.is_held(release.as_ref()).await {
                 return Ok(());
             }

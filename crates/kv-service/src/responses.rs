@@ -21,7 +21,7 @@ use kv_state::{
     response_size::total_bytes,
     withheld::{rebuild, withhold},
 };
-use kv_types::{Consistency, Fault, GetRequest, Outcome, Overload, Success, Withheld};
+use kv_types::{Fault, Outcome, Overload, Success, Withheld};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -29,7 +29,7 @@ use super::{
     admit::{Action, Pending},
     call::Call,
 };
-use kv_node::{base::read_request::ReadRequest, handle::pending::response_of};
+use kv_node::handle::pending::response_of;
 
 /// The number of threads that estimate and rebuild responses.
 pub(super) const THREADS: usize = 2;
@@ -188,11 +188,7 @@ impl Service {
     ) -> Result<(Vec<Outcome>, Charge), Fault> {
         let deadline = writes.iter().map(|it| it.1.deadline).max().unwrap_or_else(Instant::now);
         let revision = writes.iter().map(|it| it.0.revision).max().unwrap_or_default();
-        if self.view.applied().revision < revision {
-            let consistency = Consistency::AtLeast(revision);
-            let get = GetRequest { key: "\0".into(), revision: None, consistency };
-            self.dispatcher.read_internal(ReadRequest::Get(get), deadline).await?;
-        }
+        self.await_revision(revision, deadline).await?;
         let payer = ctx.payer();
         let cost = payer.cost(writes.iter().map(|it| it.0.bytes).sum());
         let charge = timeout_at(deadline, payer.account.charge(cost)).await;

@@ -117,7 +117,7 @@ impl NodeView {
     /// Returns the members in the form that clients receive.
     #[must_use]
     pub fn members(&self) -> Vec<kv_types::MemberStatus> {
-        kv_replica::members(&self.membership())
+        kv_replica::members(&self.known_membership())
     }
 
     /// Returns for how long the link to `peer` has been up, or `None` if it is down.
@@ -182,10 +182,34 @@ impl NodeView {
         self.auth.live.now().is_enabled()
     }
 
-    /// Returns the applied revision, and the users and roles of the same state. Authorize a client before disclosing them.
+    /// Returns the latest revision that this node has applied, or has learned from the leader by forwarding a read.
+    #[must_use]
+    pub fn known_revision(&self) -> u64 {
+        let applied = self.applied();
+        self.consensus.leader_state.position(&applied).map_or(applied.revision, |it| it.revision)
+    }
+
+    /// Returns whether this node has applied all that forwarded reads have shown.
+    #[must_use]
+    pub fn has_applied_forwarded(&self) -> bool {
+        self.consensus.leader_state.position(&self.applied()).is_none()
+    }
+
+    /// Like [`membership`](Self::membership), unless a forwarded read of the members has shown a later one.
+    #[must_use]
+    pub fn known_membership(&self) -> Arc<Membership> {
+        let leaders = self.consensus.leader_state.membership(&self.applied());
+        leaders.unwrap_or_else(|| self.membership())
+    }
+
+    /// Returns the latest known revision, and the users and roles of the same state. Authorize a client before disclosing them.
     #[must_use]
     pub fn access(&self) -> (u64, Arc<Access>) {
-        self.gate.access()
+        let (applied, access) = self.gate.access();
+        match self.consensus.leader_state.position(&applied) {
+            Some(leader) => (leader.revision, self.auth.live.now()),
+            None => (applied.revision, access),
+        }
     }
 
     /// Subscribes to changes of users, roles and security settings. The value is the log index of the last change.

@@ -23,8 +23,10 @@ pub const OVERLOAD_VERSION: u16 = 12;
 pub const TTL_VERSION: u16 = 12;
 /// The first version with takeovers.
 pub const TAKEOVER_VERSION: u16 = 12;
+/// The first version in which a follower forwards reads.
+pub const FORWARDED_READS_VERSION: u16 = 13;
 /// The newest protocol version of nodes and `kv-client`.
-pub const CURRENT_VERSION: u16 = OVERLOAD_VERSION;
+pub const CURRENT_VERSION: u16 = FORWARDED_READS_VERSION;
 
 /// The release to assume for a peer that does not report one.
 pub const UNNAMED_RELEASE: &str = "0.1.0";
@@ -39,10 +41,11 @@ pub const fn first_release(version: u16) -> &'static str {
         9 => "0.4.0",
         10 => "0.5.0",
         11 => "0.6.0",
-        _ => "0.7.0",
+        12 => "0.7.0",
+        _ => "0.8.0",
     }
 }
-const _: () = assert!(CURRENT_VERSION == 12, "name the release of a new version above");
+const _: () = assert!(CURRENT_VERSION == 13, "name the release of a new version above");
 
 /// The protocol versions that one end of a connection supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

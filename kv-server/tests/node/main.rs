@@ -18,6 +18,7 @@ mod etcd_api;
 mod etcd_auth;
 mod etcd_watches;
 mod failover;
+mod forwarded_reads;
 mod front_end_matrix;
 mod history;
 mod http;

@@ -41,7 +41,7 @@ async fn grow(cluster: &Cluster, client: &Native) -> u64 {
     id
 }
 
-async fn add(cluster: &Cluster, client: &Native) -> u64 {
+pub(crate) async fn add(cluster: &Cluster, client: &Native) -> u64 {
     let host = client.status().await.members.last().unwrap().id + 1;
     let [peer_addr, client_addr] = addresses(host);
     let members =

@@ -146,6 +146,8 @@ pub struct LinkStatus {
     pub release: String,
     /// The peer's feature levels, as of the last connection.
     pub levels: Levels,
+    /// The protocol version of the last connection, or 0 before the first.
+    pub version: u16,
 }
 
 /// The error for a batch that was dropped because the link is broken or its queue is full.
@@ -183,6 +185,7 @@ impl Link {
     ) -> (Self, LinkTask) {
         let (sender, queue) = mpsc::channel(options.queue_batches);
         let (status, _receiver) = watch::channel(LinkStatus {
+            version: 0,
             peer,
             address: address.clone(),
             connected: false,
@@ -412,7 +415,7 @@ impl LinkTask {
             while process.changed().await.is_ok() && *process.borrow_and_update() == start {}
         };
         self.shared.status.send_modify(|status| {
-            status.release = server.release;
+            (status.release, status.version) = (server.release, version);
             status.levels = server.levels.unwrap_or(Levels::UNNAMED);
         });
         // Invariant 2: a sender may have seen "connected" just before the last connection broke.

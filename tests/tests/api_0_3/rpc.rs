@@ -163,8 +163,6 @@ mod root {
         Levels { lowest: u16, highest: u16, in_force: u16 }
         LinkOptions { queue_batches: usize, in_flight_max: usize, batch_bytes_max: usize, answer_timeout: Duration,
             backoff_min: Duration, backoff_max: Duration, connect: ConnectOptions }
-        LinkStatus { peer: NodeId, address: String, connected: bool, changes: u64, last_error: Option<String>,
-            release: String, levels: Levels }
         LoggedIn { user: String, token: String, expires_in_ms: u64 }
         Login { user: String, secret: String, token: String }
         NoCommonVersion { theirs: Program, ours: Program }

@@ -133,7 +133,7 @@ impl Caller {
     ) -> GrpcResult<Option<RangeResult>> {
         let (limit, projection) = (order.limit(request), projection(request, order));
         let revision = Some(unsigned(request.revision)).filter(|revision| *revision > 0);
-        let consistency = consistency(request);
+        let consistency = self.consistency(request);
         if let Keys::One(key) = keys {
             let get = GetRequest { key: key.clone(), revision, consistency };
             let (response, charge) = self.call_charged(self.op(Request::Get(get))).await?;
@@ -218,6 +218,18 @@ impl Caller {
         Ok(RangeReply { response: order.response(&request, found, self.header(revision)), memory })
     }
 
+    /// Returns the consistency of the first native read after [`begin_read`](Self::begin_read).
+    pub(crate) fn consistency(&self, request: &messages::RangeRequest) -> Consistency {
+        match request.serializable {
+            true => Consistency::Stale { max_age_ms: None },
+            // That has waited for a quorum already.
+            false if request.revision > 0 && self.view().has_applied_forwarded() => {
+                Consistency::AtLeast(0)
+            }
+            false => Consistency::Linearizable,
+        }
+    }
+
     /// Prepares for a read. For a historical one, returns the store's revision, which its header carries.
     ///
     /// That revision is taken *before* the read. If the read then succeeds, it would have in that state too, since a compaction is
@@ -229,7 +241,7 @@ impl Caller {
         Ok(match (request.revision > 0, request.serializable) {
             (false, _) => 0,
             (true, true) => self.view().applied().revision,
-            (true, false) => Box::pin(self.barrier()).await?.revision,
+            (true, false) => Box::pin(self.refresh()).await?,
         })
     }
 }
@@ -289,15 +301,6 @@ fn detach(item: &mut KeyValue) {
 
 fn items_max(request: &messages::RangeRequest) -> usize {
     usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
-}
-
-pub(crate) const fn consistency(request: &messages::RangeRequest) -> Consistency {
-    match (request.serializable, request.revision > 0) {
-        (true, _) => Consistency::Stale { max_age_ms: None },
-        // `begin_read` has waited for a quorum already.
-        (false, true) => Consistency::AtLeast(0),
-        (false, false) => Consistency::Linearizable,
-    }
 }
 
 /// Returns whether a request has bounds on the revisions of its keys.

@@ -12,7 +12,7 @@ use tonic::Status;
 use crate::{
     caller::{Caller, signed, unsigned},
     errors::{GrpcResult, mismatch, rejected},
-    kv::range::{Keys, Order, consistency, projection},
+    kv::range::{Keys, Order, projection},
     transport::{
         memory::{Held, Holdings},
         reply::{RangeReply, into_chunks},
@@ -67,7 +67,7 @@ async fn begin(
             reverse: false,
             projection: projection(&request, order),
             revision: Some(unsigned(request.revision)).filter(|revision| *revision > 0),
-            consistency: consistency(&request),
+            consistency: caller.consistency(&request),
         },
         limit: Some(unsigned(request.limit)).filter(|limit| *limit > 0).unwrap_or(u64::MAX),
         chunk_keys: FIRST_CHUNK_KEYS,

@@ -31,7 +31,7 @@ impl Caller {
             if action != AlarmAction::Get {
                 self.authorize(Need::Admin)?;
             }
-            self.barrier().await?;
+            self.refresh().await?;
         }
         let alarms: Vec<_> = match (action, named) {
             // In either mode, since the cluster may have run in the other one.

@@ -121,7 +121,7 @@ impl Caller {
         self.service().settled_level(self.timeout / 2).await >= Level::FOUR
     }
 
-    /// Returns the users and roles that this node has applied.
+    /// Returns the users and roles that this node knows.
     async fn local_directory(&self) -> Directory {
         let has_etcd_rules =
             self.service().rules(&self.ctx) == Rules::Etcd && self.is_level_four().await;
@@ -149,7 +149,7 @@ impl Caller {
 
     /// Like [`directory`](Self::directory), for any `need`, and without counting as a request of its own.
     async fn lookup(&self, need: Need<'_>) -> GrpcResult<Directory> {
-        self.barrier().await?;
+        self.refresh().await?;
         self.authorize(need)?;
         Ok(self.local_directory().await)
     }

@@ -170,6 +170,11 @@ impl AuthContext {
         Self { is_open_watch: true, ..self }
     }
 
+    /// Returns the users and roles against which it is checked again.
+    pub(crate) const fn live(&self) -> &LiveAccess {
+        &self.live
+    }
+
     /// Returns whose rules apply: those of this store, or those of etcd.
     pub const fn rules(&self) -> Rules {
         self.rules
@@ -330,6 +335,7 @@ impl AuthContext {
         match request {
             _ if !self.is_enabled() => Ok(()),
             ReadRequest::Barrier => Ok(()),
+            ReadRequest::TokenExpiry(_) => self.check(Need::Admin),
             ReadRequest::Get(get) => self.check(Need::Read(Keys::One(&get.key))),
             ReadRequest::Range(range) => self.check(Need::Read(Keys::Range(&range.range))),
             ReadRequest::Space(space) => self.check(Need::Read(Keys::Range(&space.range()))),

@@ -69,11 +69,16 @@ impl Auth {
         Ok(principal)
     }
 
-    /// Verifies a token, and extends it unless it is a JWT.
+    /// Returns the id of a token of this store, if its signature is valid.
+    pub fn token_id(&self, text: &str) -> Option<TokenId> {
+        Token::read(text, self.live.now().token_key()).ok().map(|token| token.id())
+    }
+
+    /// Verifies a token, and extends it unless it is a JWT. `extended_ms` is an expiry that this node may not have applied yet.
     ///
     /// # Errors
     /// The token is invalid, or its login has ended.
-    pub fn verify_token(&self, text: &str) -> Result<Principal, Fault> {
+    pub fn verify_token(&self, text: &str, extended_ms: Option<u64>) -> Result<Principal, Fault> {
         let (access, refused) = (self.live.now(), |reason| refused(self.node, reason));
         if let TokenKind::Jwt(config) = &self.settings.load().auth.token
             && !text.starts_with(tokens::PREFIX)
@@ -100,22 +105,23 @@ impl Auth {
             user.generation == token.generation && !access.has_login_ended(token.id(), token.nonce)
         });
         let (name, _user) = user.ok_or_else(|| refused("the login has ended"))?;
-        if !self.use_token(token.id()) {
+        if !self.use_token(token.id(), extended_ms) {
             return Err(refused(refusal::EXPIRED));
         }
         Ok(Principal::named(name, &access).by(Credential::token(token.id(), token.nonce, &access)))
     }
 
     /// Extends a token unless it has expired, and returns whether it is valid.
-    fn use_token(&self, token: TokenId) -> bool {
+    fn use_token(&self, token: TokenId, extended_ms: Option<u64>) -> bool {
         let ttl = self.settings.load().auth.token_ttl;
-        self.token_uses.record(token, self.live.token_expiry_ms(token), unix_time(), ttl)
+        let extended_ms = extended_ms.max(self.live.token_expiry_ms(token));
+        self.token_uses.record(token, extended_ms, unix_time(), ttl)
     }
 
     /// Extends the token that a stream was opened with, because the stream has received a request.
     pub fn extend_token_of(&self, principal: &Principal) {
         if let Principal::User { credential: Credential::Token { id, .. }, .. } = principal {
-            self.use_token(*id);
+            self.use_token(*id, None);
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A request is checked against the users and roles that this node has applied. A read is checked again before its response
 //! if they have changed meanwhile. A write carries its user and the epoch of the check, and the state machine repeats the
-//! check if that epoch is not the latest.
+//! check if that epoch is not the latest. A node that forwards reads adopts the leader's users and roles until it has applied them.
 
 mod context;
 mod jwt;
@@ -26,11 +26,11 @@ use crate::base::memory::MemoryBudget;
 pub use self::context::{AuthContext, Credential, Principal};
 pub use self::user_pass::UserPass;
 
-/// The users and roles of the cluster, as far as this node has applied them.
+/// The users and roles of the cluster, as far as this node knows them.
 #[derive(Debug)]
 pub struct Auth {
     node: u64,
-    /// The users and roles as of the applied state.
+    /// The latest users and roles.
     pub live: LiveAccess,
     /// The log index of their last change.
     pub epoch: watch::Sender<u64>,

@@ -6,14 +6,15 @@ use bytes::Bytes;
 use kv_state::HistoryPin;
 use kv_types::{
     CompareKeys, Consistency, GetRequest, OrderedOperation, OrderedTransaction, RangeRequest,
-    Response, SpaceRequest, WatchRequest,
+    Response, SpaceRequest, TokenId, WatchRequest,
 };
+use serde::{Deserialize, Serialize};
 
 /// The response to a [`ReadRequest::Barrier`], which its caller ignores.
 pub(crate) const CAUGHT_UP: Response = Response::Value { revision: 0, found: None };
 
-/// A read of the applied state.
-#[derive(Clone, Debug)]
+/// A read of the applied state. Followers forward it in its serialized form, so new variants go at the end.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ReadRequest {
     /// A read-only transaction.
     Transaction(Arc<OrderedTransaction>, Consistency),
@@ -36,16 +37,23 @@ pub enum ReadRequest {
     /// The revision at a Unix time in milliseconds.
     RevisionAt(u64),
     /// Watch events, and the history that is pinned for them.
-    Changes(WatchRequest, Option<HistoryPin>),
+    Changes(WatchRequest, #[serde(skip)] Option<HistoryPin>),
     /// The backups on record, and the incarnation.
     Backups,
     /// The space by key prefix.
     Space(SpaceRequest),
     /// A `Range` or `Changes` that also sees the history that backups hold.
     Held(Box<Self>),
+    /// The expiry that a token has been extended to. It is returned as a count of milliseconds since the Unix epoch, or 0.
+    TokenExpiry(TokenId),
 }
 
 impl ReadRequest {
+    /// Encodes the request for the leader.
+    pub(crate) fn encode(&self) -> Bytes {
+        postcard::to_vec(self).expect("serializing plain data cannot fail").into()
+    }
+
     /// Returns whether the read may cover many keys or revisions.
     pub(crate) fn is_scan(&self) -> bool {
         match self {
@@ -58,7 +66,7 @@ impl ReadRequest {
             Self::Space(_) => true,
             Self::Get(_) | Self::LockKeys(Some(_)) | Self::RevisionAt(_) => false,
             Self::Members | Self::Access | Self::AccessBackup | Self::Backups => false,
-            Self::Barrier => false,
+            Self::Barrier | Self::TokenExpiry(_) => false,
         }
     }
 
@@ -72,6 +80,7 @@ impl ReadRequest {
             Self::Members | Self::Access | Self::AccessBackup => Consistency::Linearizable,
             Self::LockKeys(_) | Self::Stamps(_) | Self::RevisionAt(_) => Consistency::Linearizable,
             Self::Barrier | Self::Backups | Self::Held(_) => Consistency::Linearizable,
+            Self::TokenExpiry(_) => Consistency::Linearizable,
             // A watch request carries its own position.
             Self::Changes(..) => Consistency::Stale { max_age_ms: None },
         }
@@ -87,6 +96,39 @@ mod tests {
     use kv_types::{Check, Compare, KeyRange};
 
     use super::*;
+
+    /// A rolling upgrade depends on these bytes.
+    #[test]
+    fn forwarded_form_is_stable() {
+        let (consistency, range) = (Consistency::AtLeast(5), KeyRange::prefix("k"));
+        let get = ReadRequest::Get(GetRequest { key: "k".into(), revision: None, consistency });
+        let projection = kv_types::Projection::Count;
+        let range = RangeRequest {
+            range,
+            limit: None,
+            reverse: false,
+            projection,
+            revision: None,
+            consistency,
+        };
+        let requests = [
+            ReadRequest::Transaction(Arc::default(), consistency),
+            get.clone(),
+            ReadRequest::Range(range),
+            ReadRequest::Barrier,
+            ReadRequest::Members,
+            ReadRequest::Access,
+            ReadRequest::AccessBackup,
+            ReadRequest::LockKeys(None),
+            ReadRequest::Stamps(Arc::default()),
+            ReadRequest::RevisionAt(9),
+            ReadRequest::Backups,
+            ReadRequest::Held(Box::new(get)),
+            ReadRequest::TokenExpiry(TokenId { user: 3, expires: 9 }),
+        ];
+        let encoded = requests.map(|it| format!("{:x}", it.encode()));
+        assert_eq!(encoded.join(" "), "GOLDEN");
+    }
 
     #[test]
     fn comparing_a_range_is_a_scan() {

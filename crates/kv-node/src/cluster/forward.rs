@@ -30,10 +30,13 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval},
 };
 
-use super::link_queue::{self, LinkQueue, Queued};
+use super::{
+    forward_reads::{ReadForwarder, ReadLane},
+    link_queue::{self, LinkQueue, Queued},
+};
 use crate::{cluster::ClusterHandle, handle::forwarded::Reply};
 
-const LOG_TARGET: &str = "kv_server::server::forward";
+pub(super) const LOG_TARGET: &str = "kv_server::server::forward";
 
 /// The number of calls that may be queued for one peer. Further ones are rejected as overloaded.
 const QUEUE_CALLS: usize = 1_024;
@@ -91,6 +94,7 @@ impl Queued for ForwardJob {
 pub(crate) struct Forwarder {
     writes: mpsc::Sender<Vec<ForwardJob>>,
     renewals: mpsc::Sender<Vec<ForwardJob>>,
+    pub(super) reads: ReadForwarder,
 }
 
 impl Forwarder {
@@ -111,14 +115,21 @@ impl Forwarder {
 pub(crate) struct ForwardTask {
     writes: Lane,
     renewals: Lane,
+    reads: ReadLane,
+}
+
+/// The means to connect to a peer that leads.
+#[derive(Clone)]
+pub(super) struct Route {
+    pub(super) cluster: Arc<ClusterHandle>,
+    pub(super) peer: NodeId,
+    connector: Arc<dyn Connector>,
+    options: ConnectOptions,
 }
 
 /// A queue with its own connection to the peer.
 struct Lane {
-    cluster: Arc<ClusterHandle>,
-    peer: NodeId,
-    connector: Arc<dyn Connector>,
-    options: ConnectOptions,
+    route: Route,
     batch_bytes_max: usize,
     queue: mpsc::Receiver<Vec<ForwardJob>>,
 }
@@ -136,46 +147,29 @@ impl ForwardTask {
         let batch_bytes_max = max_frame_bytes / 2;
         // The responses can be as large as those on the client port.
         let max_frame_bytes = max_frame_bytes.max(CLIENT_FRAME_BYTES);
-        let lane = |queue| Lane {
-            cluster: Arc::clone(&cluster),
-            peer,
-            connector: Arc::clone(&connector),
-            options: ConnectOptions { max_frame_bytes, ..ConnectOptions::default() },
-            batch_bytes_max,
-            queue,
-        };
-        let task = Self { writes: lane(write_queue), renewals: lane(renewal_queue) };
-        (Forwarder { writes, renewals }, task)
+        let options = ConnectOptions { max_frame_bytes, ..ConnectOptions::default() };
+        let route = Route { cluster, peer, connector, options };
+        let (reads, read_lane) = ReadLane::new(route.clone());
+        let lane = |queue| Lane { route: route.clone(), batch_bytes_max, queue };
+        let task =
+            Self { writes: lane(write_queue), renewals: lane(renewal_queue), reads: read_lane };
+        (Forwarder { writes, renewals, reads }, task)
     }
 
     /// Runs until every [`Forwarder`] is dropped.
     pub(crate) async fn run(self) {
-        tokio::join!(self.writes.run(), self.renewals.run());
+        tokio::join!(self.writes.run(), self.renewals.run(), self.reads.run());
     }
 }
 
-impl Lane {
-    async fn run(mut self) {
-        let mut jobs = Vec::new();
-        while self.take(&mut jobs).await {
-            // A frozen leader accepts the connection, and then lets the handshake time out.
-            let connection = kv_runtime::select! {
-                connection = self.dial() => connection,
-                () = replaced(&self.cluster, self.peer) => None,
-            };
-            match connection {
-                Some((connection, backlog)) => {
-                    self.session(connection, &backlog, &mut jobs).await;
-                }
-                None => self.turn_back(jobs.drain(..)),
-            }
+impl Route {
+    /// Connects to the peer, unless another node takes the lead first.
+    pub(super) async fn connect(&self) -> Option<(Connection<AnyLeader>, SendBacklog)> {
+        // A frozen leader accepts the connection, and then lets the handshake time out.
+        kv_runtime::select! {
+            connection = self.dial() => connection,
+            () = self.replaced() => None,
         }
-    }
-
-    /// Fails jobs that have not been sent, so that they are routed again.
-    fn turn_back(&self, jobs: impl IntoIterator<Item = ForwardJob>) {
-        let node = self.cluster.local.node();
-        jobs.into_iter().for_each(|job| job.slot.fill(Err(Fault::NoLeader { node })));
     }
 
     async fn dial(&self) -> Option<(Connection<AnyLeader>, SendBacklog)> {
@@ -187,11 +181,52 @@ impl Lane {
             match dialled.await {
                 Ok(connection) => return Some(connection),
                 Err(error) => {
-                    tracing::debug!(target: LOG_TARGET, peer = self.peer.get(), %error, "cannot connect to forward writes");
+                    tracing::debug!(target: LOG_TARGET, peer = self.peer.get(), %error, "cannot connect to forward requests");
                 }
             }
         }
         None
+    }
+
+    /// Completes when the Raft link to the peer next breaks. It detects a dead peer before any other connection does.
+    pub(super) fn link_broken(&self) -> impl Future<Output = ()> + use<> {
+        let link = self.cluster.current().peer(self.peer).map(|it| it.link.watch());
+        let breaks_at = link.as_ref().map_or(0, |link| {
+            let now = link.borrow();
+            now.changes + if now.connected { 1 } else { 2 }
+        });
+        async move {
+            if let Some(mut link) = link {
+                drop(link.wait_for(|link| link.changes >= breaks_at).await);
+            }
+        }
+    }
+
+    /// Completes when this node knows of another leader than the peer, or stops.
+    pub(super) async fn replaced(&self) {
+        let mut leadership = self.cluster.consensus.leadership.subscribe();
+        let is_other = |leader| leader != self.peer;
+        drop(leadership.wait_for(|known| known.leader.is_some_and(is_other)).await);
+    }
+}
+
+impl Lane {
+    async fn run(mut self) {
+        let mut jobs = Vec::new();
+        while self.take(&mut jobs).await {
+            match self.route.connect().await {
+                Some((connection, backlog)) => {
+                    self.session(connection, &backlog, &mut jobs).await;
+                }
+                None => self.turn_back(jobs.drain(..)),
+            }
+        }
+    }
+
+    /// Fails jobs that have not been sent, so that they are routed again.
+    fn turn_back(&self, jobs: impl IntoIterator<Item = ForwardJob>) {
+        let node = self.route.cluster.local.node();
+        jobs.into_iter().for_each(|job| job.slot.fill(Err(Fault::NoLeader { node })));
     }
 
     /// Waits for jobs and takes all that are queued. Returns `false` if the queue is closed.
@@ -205,8 +240,7 @@ impl Lane {
         count > 0
     }
 
-    /// Forwards jobs until the connection ends, or the peer loses leadership with calls in flight. The Raft link
-    /// detects a dead peer first, so a break of that link ends this connection too.
+    /// Forwards jobs until the connection or the Raft link ends, or the peer loses leadership with calls in flight.
     async fn session(
         &mut self,
         connection: Connection<AnyLeader>,
@@ -214,12 +248,7 @@ impl Lane {
         jobs: &mut Vec<ForwardJob>,
     ) {
         let Connection { client, mut dispatch, .. } = connection;
-        let Some(mut link) = self.cluster.current().peer(self.peer).map(|it| it.link.watch())
-        else {
-            return;
-        };
-        let begun = link.borrow_and_update().clone();
-        let breaks_at = begun.changes + if begun.connected { 1 } else { 2 };
+        let mut broken = Box::pin(self.route.link_broken());
         let mut in_flight = FuturesUnordered::new();
         let mut calls = Vec::new();
         let (mut held, mut poll) = (LinkQueue::new(), interval(link_queue::POLL));
@@ -229,9 +258,9 @@ impl Lane {
             let mut measured = jobs.extract_if(.., |job| job.request.is_measured()).collect();
             for jobs in [&mut *jobs, &mut measured] {
                 while let Some(batch) = next_batch(jobs, self.batch_bytes_max) {
-                    let cluster = Arc::clone(&self.cluster);
+                    let cluster = Arc::clone(&self.route.cluster);
                     let (bytes, sent_at) = (batch.iter().map(Queued::bytes).sum(), Instant::now());
-                    let call = forward_batch(cluster, self.peer, client.clone(), batch);
+                    let call = forward_batch(cluster, self.route.peer, client.clone(), batch);
                     in_flight.push(call.map(move |()| (bytes, sent_at.elapsed())));
                 }
             }
@@ -239,12 +268,12 @@ impl Lane {
                 biased;
                 Some((bytes, took)) = in_flight.next(), if !in_flight.is_empty() => held.on_response(bytes, took),
                 _ended = &mut dispatch => break,
-                _broken = link.wait_for(|link| link.changes >= breaks_at) => break,
-                () = replaced(&self.cluster, self.peer), if !in_flight.is_empty() => break,
+                () = &mut broken => break,
+                () = self.route.replaced(), if !in_flight.is_empty() => break,
                 _ = poll.tick(), if !held.is_empty() => {
                     let has_room = in_flight.len() < IN_FLIGHT_MAX.get() && backlog.delay().is_zero();
                     for job in held.release(Instant::now(), has_room, jobs) {
-                        job.slot.fill(Err(Overload::Bandwidth.at(self.cluster.local.node())));
+                        job.slot.fill(Err(Overload::Bandwidth.at(self.route.cluster.local.node())));
                     }
                 }
                 count = self.queue.recv_many(&mut calls, QUEUE_CALLS), if in_flight.len() < IN_FLIGHT_MAX.get() && !held.is_full() => {
@@ -264,10 +293,9 @@ impl Lane {
     }
 }
 
-/// Completes when this node knows of another leader than `peer`, or stops.
-async fn replaced(cluster: &ClusterHandle, peer: NodeId) {
-    let mut leadership = cluster.consensus.leadership.subscribe();
-    drop(leadership.wait_for(|known| known.leader.is_some_and(|leader| leader != peer)).await);
+/// Returns a timeout for the leader.
+pub(super) fn millis(left: Duration) -> u32 {
+    u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1)
 }
 
 /// Removes the next batch: as many writes as fit in `bytes_max` but at least one, or a single administrative request.
@@ -297,7 +325,6 @@ async fn forward_batch(
     jobs: Vec<ForwardJob>,
 ) {
     let now = Instant::now();
-    let millis = |left: Duration| u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1);
     let mut longest = Duration::ZERO;
     let mut batch = Vec::with_capacity(jobs.len());
     let mut slots = Vec::with_capacity(jobs.len());

@@ -3,6 +3,7 @@
 pub(crate) mod admission;
 mod dialer;
 pub(crate) mod forward;
+pub(crate) mod forward_reads;
 pub(crate) mod introduction;
 pub(crate) mod link_owner;
 mod link_queue;

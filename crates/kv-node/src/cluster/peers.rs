@@ -53,7 +53,7 @@ pub(crate) struct Peer {
     pub(crate) advertised: Vec<String>,
     /// Carries Raft messages.
     pub(crate) link: Link,
-    /// Carries client writes while the peer is the leader.
+    /// Carries client requests while the peer is the leader.
     pub(crate) forwarder: Forwarder,
     /// Carries diagnostic requests.
     pub(crate) dialer: Arc<Dialer>,
@@ -153,6 +153,10 @@ pub(crate) struct PeerKeeper {
 }
 
 impl PeerKeeper {
+    pub(crate) fn handle(&self) -> &ClusterHandle {
+        &self.handle
+    }
+
     /// Creates a keeper that spawns links and forwarders on `runtime`, with a frame limit of `frame_bytes`.
     pub(crate) fn new(
         handle: Arc<ClusterHandle>,

@@ -6,6 +6,7 @@
 //! | the same on a follower | the leader, in one hop |
 //! | linearizable read | consensus for a read index, then the read gate |
 //! | other read | the read gate |
+//! | a read that would wait on a follower that lags | the leader, in one hop |
 //!
 //! Dispatching does not wait. The writes of one connection keep their order while they wait for their turn (see `WriteQueue`),
 //! except for those that are measured first (see `Preflight`). Dropping a [`Batch`] cancels nothing.
@@ -57,6 +58,8 @@ pub enum Job {
     },
     /// A read, with the permissions to check again before the response.
     Read(ReadRequest, Arc<AuthContext>),
+    /// A read that this node must serve itself, because its caller relies on the local state afterwards.
+    LocalRead(ReadRequest, Arc<AuthContext>),
     /// An administrative request, for the leader.
     Admin(AdminRequest),
 }
@@ -94,7 +97,9 @@ impl Dispatcher {
     ) -> Arc<Batch> {
         let (mut writes, mut linearizable, mut stale) = (Vec::new(), Vec::new(), Vec::new());
         let read_job = |reads| ReadJob::new(Arc::clone(&batch), reads, deadline);
+        let mut local = Vec::new();
         for (index, job) in jobs.enumerate() {
+            let is_local = matches!(job, Job::LocalRead(..));
             match job {
                 Job::Write { command, return_previous, claim } => {
                     let proposal = Proposal { command, return_previous, waiter: batch.slot(index) };
@@ -103,13 +108,17 @@ impl Dispatcher {
                 Job::Admin(request) => {
                     self.administer(batch.slot(index), request, deadline, leader)
                 }
-                Job::Read(request, auth) => {
+                Job::Read(request, auth) | Job::LocalRead(request, auth) => {
                     let (consistency, read) =
                         (request.consistency(), Read { index, request, auth });
                     match self.route_read(consistency) {
+                        Ok(Consistency::Linearizable) if is_local => local.push(read),
                         Ok(Consistency::Linearizable) => linearizable.push(read),
-                        Ok(Consistency::AtLeast(revision)) => {
+                        Ok(Consistency::AtLeast(revision)) if is_local => {
                             self.gate.when_at_revision(revision, read_job(vec![read]))
+                        }
+                        Ok(Consistency::AtLeast(revision)) => {
+                            self.read_at(revision, read_job(vec![read]).forwardable())
                         }
                         Ok(Consistency::Stale { .. }) => stale.push(read),
                         Err(error) => batch.slot(index).fill(Err(error)),
@@ -120,12 +129,14 @@ impl Dispatcher {
         if !stale.is_empty() {
             self.gate.serve(read_job(stale));
         }
+        if !local.is_empty() {
+            self.read_linearizably(read_job(local));
+        }
         if !linearizable.is_empty() {
-            let load = Load { items: linearizable.len(), bytes: 0 };
-            if let Err(Work::Read(job)) =
-                self.consensus.queue.offer(Class::Client, load, Work::Read(read_job(linearizable)))
-            {
-                job.fail(&Overload::ReadQueue.at(self.local.node()));
+            let job = read_job(linearizable).forwardable();
+            match self.cluster.read_forwarder() {
+                Some(leader) => leader.send(self.local.node(), job),
+                None => self.read_linearizably(job),
             }
         }
         if !writes.is_empty() {
@@ -136,6 +147,53 @@ impl Dispatcher {
             }
         }
         batch
+    }
+
+    /// Requests a read index for `job`, which then waits for it in the gate.
+    fn read_linearizably(&self, job: ReadJob) {
+        let load = Load { items: job.len(), bytes: 0 };
+        if let Err(Work::Read(job)) =
+            self.consensus.queue.offer(Class::Client, load, Work::Read(job))
+        {
+            job.fail(&Overload::ReadQueue.at(self.local.node()));
+        }
+    }
+
+    fn read_at(&self, revision: u64, job: ReadJob) {
+        match self.cluster.read_forwarder().filter(|_| self.gate.applied().revision < revision) {
+            Some(leader) => leader.send(self.local.node(), job),
+            None => self.gate.when_at_revision(revision, job),
+        }
+    }
+
+    /// Serves the reads that a follower has forwarded, and will authorize. `batch` has a slot for each.
+    ///
+    /// All are linearizable, so that they form one job, whose responses fit a frame. None waits for a future revision, which
+    /// would hold up the others.
+    pub(crate) fn serve_forwarded(
+        &self,
+        batch: &Arc<Batch>,
+        requests: Vec<ReadRequest>,
+        deadline: Instant,
+    ) {
+        let (applied, auth) = (self.gate.applied().revision, self.own_context());
+        let mut reads = Vec::with_capacity(requests.len());
+        for (index, request) in requests.into_iter().enumerate() {
+            match request.consistency() {
+                needed @ Consistency::AtLeast(revision) if revision > applied => {
+                    let error = self.consensus.data_age.too_stale(self.local.node(), needed);
+                    batch.slot(index).fill(Err(error));
+                }
+                Consistency::AtLeast(_) | Consistency::Linearizable | Consistency::Stale { .. } => {
+                    reads.push(Read { index, request, auth: Arc::clone(&auth) });
+                }
+            }
+        }
+        self.read_linearizably(ReadJob::new(Arc::clone(batch), reads, deadline));
+    }
+
+    fn own_context(&self) -> Arc<AuthContext> {
+        self.auth.context(Principal::Superuser, kv_state::access::Rules::Native)
     }
 
     /// Sends the waiting writes when it is their turn. Runs until the connections have drained.
@@ -167,6 +225,8 @@ impl Dispatcher {
         let (node, age) = (self.local.node(), &self.consensus.data_age);
         match consistency {
             Consistency::Linearizable => Ok(consistency),
+            // It waits for its revision, or is forwarded.
+            Consistency::AtLeast(1..) if self.consensus.role().leader.is_some() => Ok(consistency),
             // A node that has never had any data cannot tell that a key is missing.
             Consistency::Stale { .. } | Consistency::AtLeast(_)
                 if self.gate.applied().index == LogIndex(0) =>
@@ -180,11 +240,10 @@ impl Dispatcher {
                 if age.get().is_none_or(|age| age > Duration::from_millis(limit)) =>
             {
                 // The bound is refreshed only a few times a second, so the data may be young enough.
-                let can_confirm = self.consensus.role().leader.is_some() && !age.is_stuck();
-                if can_confirm {
+                if self.consensus.role().leader.is_some() {
                     Ok(Consistency::Linearizable)
                 } else {
-                    Err(age.too_stale(node, limit))
+                    Err(age.too_stale(node, consistency))
                 }
             }
             Consistency::Stale { .. } | Consistency::AtLeast(_) => Ok(consistency),
@@ -197,12 +256,20 @@ impl Dispatcher {
         self.consensus.data_age.is_cut_off()
     }
 
-    /// Returns whether this node's data may be outdated, and waiting is likely to change that.
+    /// Returns whether this node passes its linearizable reads to the leader.
+    pub fn forwards_reads(&self) -> bool {
+        self.cluster.read_forwarder().is_some()
+    }
+
+    /// Returns whether this node has long lacked entries that the cluster has committed.
+    pub fn is_behind(&self) -> bool {
+        self.consensus.data_age.is_behind()
+    }
+
+    /// Returns whether this node's data may be outdated, although it can reach a quorum.
     pub fn is_catching_up(&self) -> bool {
         let age = &self.consensus.data_age;
-        age.get().is_none_or(|age| age > self.local.disk_stall)
-            && !age.is_stuck()
-            && !age.is_cut_off()
+        age.get().is_none_or(|age| age > self.local.disk_stall) && !age.is_cut_off()
     }
 
     /// Sends writes to the leader. Those of different calls travel together, until the latest of their deadlines.
@@ -280,7 +347,7 @@ impl Dispatcher {
         self.dispatch([job].into_iter(), deadline, None)
     }
 
-    /// Makes one attempt at a read of this node's own.
+    /// Makes one attempt at a read of this node's own state.
     ///
     /// # Errors
     /// The read has failed or timed out.
@@ -289,10 +356,22 @@ impl Dispatcher {
         request: ReadRequest,
         deadline: Instant,
     ) -> Outcome<Response> {
-        let job = Job::Read(
-            request,
-            self.auth.context(Principal::Superuser, kv_state::access::Rules::Native),
-        );
+        self.read_once(Job::LocalRead(request, self.own_context()), deadline).await
+    }
+
+    /// Like [`read_internal`](Self::read_internal), but the leader serves the read if this node lags.
+    ///
+    /// # Errors
+    /// The read has failed or timed out.
+    pub async fn read_anywhere(
+        &self,
+        request: ReadRequest,
+        deadline: Instant,
+    ) -> Outcome<Response> {
+        self.read_once(Job::Read(request, self.own_context()), deadline).await
+    }
+
+    async fn read_once(&self, job: Job, deadline: Instant) -> Outcome<Response> {
         let batch = self.dispatch([job].into_iter(), deadline, None);
         let response = batch.wait_until(deadline).await.pop().flatten();
         response.unwrap_or(Err(Fault::Timeout { node: self.local.node() }))?.into_response()

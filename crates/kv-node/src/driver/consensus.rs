@@ -28,7 +28,7 @@ use kv_replica::{
 use kv_runtime::invariant;
 use kv_state::level::{self, Level};
 use kv_telemetry::Telemetry;
-use kv_types::{AdminRequest, AdminResponse, Consistency, Fault, MemberChange, Outcome, Response};
+use kv_types::{AdminRequest, AdminResponse, Fault, MemberChange, Outcome, Response};
 use raft_core::{
     LogIndex, MembershipChange, Micros, NodeId, RoleKind, SnapshotMeta,
     peer::{Message, Packet},
@@ -117,8 +117,6 @@ pub(crate) struct ConsensusDriver {
     promotions: Promotions,
     held: HeldWrites<Waiter>,
     freshness: Freshness,
-    /// The last time that the waiting reads were checked for their deadlines.
-    reads_checked_at: Micros,
     out: Outputs<Waiter>,
     outbox: Outbox<Waiter>,
     /// Outgoing messages by peer, reused.
@@ -149,7 +147,9 @@ impl Driver for ConsensusDriver {
         }
         let now = self.local.clock.now();
         self.handle.record_step(now);
-        if self.handle.role().leader.is_some() && self.freshness.begin_probe(now) {
+        if self.handle.role().leader.is_some()
+            && self.freshness.begin_probe(now, !self.reads.is_empty())
+        {
             self.reads.push(Waiter::Probe);
         }
         if !self.reads.is_empty() {
@@ -207,7 +207,6 @@ impl ConsensusDriver {
             promotions: Promotions::new(),
             held: HeldWrites::default(),
             freshness: Freshness::new(handles.local.heartbeat, handles.local.disk_stall),
-            reads_checked_at: Micros(0),
             out: Outputs::new(),
             outbox: Outbox::default(),
             outgoing: Vec::new(),
@@ -238,28 +237,29 @@ impl ConsensusDriver {
         }
     }
 
-    /// Publishes the age of the data, and fails the reads that this node is too far behind to serve in time.
+    /// Publishes the age of the data, and passes on the reads that this node is slow to serve.
     fn publish_data_age(&mut self, now: Micros) {
-        let (local, age, applied) = (&self.local, &self.handle.data_age, self.gate.applied().index);
-        let current_at = self.freshness.current_at(applied);
-        let lag = self.freshness.lag(now, (applied, age.snapshot_chunks()), &self.consensus);
+        let (local, age) = (&self.local, &self.handle.data_age);
+        let current_at = self.freshness.current_at(self.gate.applied().index);
+        let lag = self.freshness.lag(now, &self.consensus);
         let is_cut_off =
             lag.unconfirmed_for > (2 * local.disk_stall).max(5 * local.election_timeout);
         age.publish(current_at, lag, is_cut_off);
-        if lag.is_stuck || lag.is_behind && self.reads_checked_at.after(local.heartbeat / 2) <= now
-        {
-            self.reads_checked_at = now;
-            let node = local.node();
-            for job in
-                self.gate.take_waiting_for_index(|job| lag.is_stuck || job.is_nearly_expired())
-            {
-                job.fail_each(|consistency| match consistency {
-                    Consistency::Stale { max_age_ms: Some(limit) } => age.too_stale(node, limit),
-                    Consistency::Stale { .. }
-                    | Consistency::Linearizable
-                    | Consistency::AtLeast(_) => age.too_stale(node, 0),
-                });
+        if !lag.delays_reads || self.gate.waiting_reads() == 0 {
+            return;
+        }
+        let node = local.node();
+        match self.peers.handle().read_forwarder() {
+            Some(leader) => {
+                self.gate.take_forwardable().into_iter().for_each(|job| leader.send(node, job));
             }
+            // A leader of release 0.7.0 serves no forwarded reads, so the client has to move on.
+            None if lag.is_behind => {
+                for job in self.gate.take_forwardable() {
+                    job.fail_each(|consistency| age.too_stale(node, consistency));
+                }
+            }
+            None => {}
         }
     }
 

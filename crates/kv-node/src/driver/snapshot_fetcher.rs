@@ -91,7 +91,6 @@ impl SnapshotFetcher {
             };
             match &result {
                 Ok((SnapshotPart::Chunk(chunk), _)) => {
-                    self.cluster.consensus.data_age.record_snapshot_chunk();
                     limit = limit.after_chunk(chunk.bytes.len(), sent_at.elapsed());
                 }
                 Ok((SnapshotPart::Description(_), _)) => {}

@@ -6,7 +6,7 @@ use std::{
 };
 
 use kv_replica::pipeline::Lag;
-use kv_types::Fault;
+use kv_types::{Consistency, Fault};
 use raft_core::Micros;
 
 use crate::base::clock::Clock;
@@ -23,9 +23,8 @@ pub(crate) struct DataAge {
     /// The last time at which the data is known to have been current.
     current_at: AtomicU64,
     is_behind: AtomicBool,
-    is_stuck: AtomicBool,
+    delays_reads: AtomicBool,
     is_cut_off: AtomicBool,
-    snapshot_chunks: AtomicU64,
 }
 
 impl DataAge {
@@ -34,26 +33,16 @@ impl DataAge {
             clock,
             current_at: AtomicU64::new(UNKNOWN),
             is_behind: AtomicBool::new(false),
-            is_stuck: AtomicBool::new(false),
+            delays_reads: AtomicBool::new(false),
             is_cut_off: AtomicBool::new(false),
-            snapshot_chunks: AtomicU64::new(0),
         }
     }
 
     pub(crate) fn publish(&self, current_at: Option<Micros>, lag: Lag, is_cut_off: bool) {
         self.current_at.store(current_at.map_or(UNKNOWN, |at| at.0), Ordering::Release);
         self.is_behind.store(lag.is_behind, Ordering::Relaxed);
-        self.is_stuck.store(lag.is_stuck, Ordering::Relaxed);
+        self.delays_reads.store(lag.delays_reads, Ordering::Relaxed);
         self.is_cut_off.store(is_cut_off, Ordering::Relaxed);
-    }
-
-    /// Records a part of a snapshot, which is progress that the applied index does not show.
-    pub(crate) fn record_snapshot_chunk(&self) {
-        self.snapshot_chunks.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(crate) fn snapshot_chunks(&self) -> u64 {
-        self.snapshot_chunks.load(Ordering::Relaxed)
     }
 
     /// Returns the bound, or `None` if no quorum has confirmed the data since the start.
@@ -67,9 +56,9 @@ impl DataAge {
         self.is_behind.load(Ordering::Relaxed)
     }
 
-    /// Returns whether it is behind, and makes no progress.
-    pub(crate) fn is_stuck(&self) -> bool {
-        self.is_stuck.load(Ordering::Relaxed)
+    /// Returns whether it is a follower whose linearizable reads would wait.
+    pub(crate) fn delays_reads(&self) -> bool {
+        self.delays_reads.load(Ordering::Relaxed)
     }
 
     /// Returns whether it has reached no quorum for much longer than an election takes.
@@ -77,8 +66,12 @@ impl DataAge {
         self.is_cut_off.load(Ordering::Relaxed)
     }
 
-    /// Returns the error for a read that accepts no data older than `max_age_ms`.
-    pub(crate) fn too_stale(&self, node: u64, max_age_ms: u64) -> Fault {
+    /// Returns the error for a read that needs more recent data than this node has.
+    pub(crate) fn too_stale(&self, node: u64, consistency: Consistency) -> Fault {
+        let max_age_ms = match consistency {
+            Consistency::Stale { max_age_ms } => max_age_ms.unwrap_or(0),
+            Consistency::Linearizable | Consistency::AtLeast(_) => 0,
+        };
         let age_ms = self.get().and_then(|age| age.as_millis().try_into().ok()).unwrap_or(u64::MAX);
         Fault::TooStale { node, age_ms, max_age_ms }
     }

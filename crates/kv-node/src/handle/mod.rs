@@ -3,6 +3,7 @@
 pub(crate) mod commit_delay;
 pub mod data_age;
 pub(crate) mod forwarded;
+pub mod leader_state;
 pub mod pending;
 pub mod work;
 pub mod write_queue;
@@ -54,6 +55,8 @@ pub struct ConsensusHandle {
     /// The forwarded writes that this node may apply before the leader responds.
     pub(crate) forwarded: Arc<ForwardedWrites>,
     pub(crate) data_age: DataAge,
+    /// The leader's state, as far as forwarded reads have shown it.
+    pub leader_state: leader_state::LeaderState,
     /// Notified when this leader is slow, and needs to know whether the others are faster.
     pub(crate) comparison_requested: Notify,
     clock: Clock,
@@ -103,6 +106,7 @@ impl ConsensusHandle {
             writes: Arc::new(WriteQueue::new(clock)),
             forwarded: Arc::default(),
             data_age: DataAge::new(clock),
+            leader_state: leader_state::LeaderState::default(),
             comparison_requested: Notify::new(),
             clock,
             leader_term: AtomicU64::new(0),

@@ -308,6 +308,8 @@ pub struct ReadJob {
     deadline: Instant,
     /// The time at which it was queued for a reader thread.
     queued_at: Option<Instant>,
+    /// False if the caller goes on to use this node's own state.
+    is_forwardable: bool,
 }
 
 /// One read of a [`ReadJob`].
@@ -322,7 +324,7 @@ pub(crate) struct Read {
 impl ReadJob {
     /// Creates a job for some reads of `batch`.
     pub(crate) const fn new(batch: Arc<Batch>, requests: Vec<Read>, deadline: Instant) -> Self {
-        Self { batch, requests, deadline, queued_at: None }
+        Self { batch, requests, deadline, queued_at: None, is_forwardable: false }
     }
 
     /// Records that the call has reached a stage.
@@ -357,11 +359,19 @@ impl ReadJob {
         self.requests.iter().any(|read| read.request.is_scan())
     }
 
-    /// Returns whether the caller only waits until this node has caught up. Clients do that by reading the members.
-    pub(crate) fn is_barrier(&self) -> bool {
-        self.requests
-            .iter()
-            .all(|read| matches!(read.request, ReadRequest::Barrier | ReadRequest::Members))
+    /// Lets another node serve the reads.
+    pub(crate) const fn forwardable(mut self) -> Self {
+        self.is_forwardable = true;
+        self
+    }
+
+    pub(crate) const fn is_forwardable(&self) -> bool {
+        self.is_forwardable
+    }
+
+    /// Returns the reads, in the order in which [`execute`](Self::execute) visits them.
+    pub(crate) fn reads(&self) -> &[Read] {
+        &self.requests
     }
 
     /// Returns the user and the connection of the first read. The node's own reads count as one connection.
@@ -378,11 +388,6 @@ impl ReadJob {
     /// Returns whether the deadline has passed.
     pub(crate) fn is_expired(&self, now: Instant) -> bool {
         now >= self.deadline
-    }
-
-    /// Returns whether only a tenth of the time is left, in which a client that retries can still be served by another node.
-    pub(crate) fn is_nearly_expired(&self) -> bool {
-        self.is_expired(Instant::now() + self.batch.age() / 9)
     }
 
     /// Gives every read the same response.

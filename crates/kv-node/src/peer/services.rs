@@ -11,8 +11,8 @@ use kv_telemetry::Telemetry;
 use kv_types::{
     AdminRequest, Fault, NodeQuery, NodeReply, Outcome, Success, TYPED_VERSION, Threshold,
 };
-use raft_core::{FlowKind, NodeId, peer::Packet};
-use raft_rpc::nodes::{Leader, Replication, Speed, Write, packet_bytes};
+use raft_core::{FlowKind, NodeId, codec::encode_membership_into, peer::Packet};
+use raft_rpc::nodes::{Leader, Reads, Replication, Speed, Write, packet_bytes};
 use tarpc::context::Context;
 use tokio::time::Instant;
 
@@ -22,6 +22,7 @@ use crate::{
         account::{Account, Payer},
         inbox::{Class, Load},
         local::LocalNode,
+        read_request::ReadRequest,
     },
     dispatch::dispatcher::{Dispatcher, Job},
     handle::{ConsensusHandle, pending::Batch, work::Work},
@@ -121,6 +122,12 @@ impl ForwardService {
         }
     }
 
+    fn batch(&self, size: usize) -> Arc<Batch> {
+        let account = Arc::clone(&self.account);
+        let payer = Payer { account, percent: 100, shares_frame: true, prepaid: 0 };
+        Batch::charged(self.local.node(), iter::repeat_n(payer, size))
+    }
+
     async fn dispatch(
         &self,
         jobs: impl ExactSizeIterator<Item = Job>,
@@ -128,10 +135,7 @@ impl ForwardService {
     ) -> Vec<Outcome> {
         let (id, deadline) =
             (self.local.id, Instant::now() + Duration::from_millis(timeout_ms.into()));
-        let account = Arc::clone(&self.account);
-        let payer = Payer { account, percent: 100, shares_frame: true, prepaid: 0 };
-        let batch = Batch::charged(id.get(), iter::repeat_n(payer, jobs.len()));
-        let batch = self.dispatcher.dispatch_to(batch, jobs, deadline, Some(id));
+        let batch = self.dispatcher.dispatch_to(self.batch(jobs.len()), jobs, deadline, Some(id));
         let (results, mut total) = (batch.wait_until(deadline).await, 0);
         let bytes_max = self.limit_for(&results).await;
         let responses = results.into_iter().zip(batch.take_bills()).map(|(result, bill)| {
@@ -201,5 +205,40 @@ impl Leader for ForwardService {
 
     async fn echo(self, _: Context, padding: Bytes) -> Bytes {
         padding
+    }
+
+    async fn read(self, _: Context, batch: Vec<Bytes>, timeout_ms: u32) -> Outcome<Reads> {
+        let (node, deadline) =
+            (self.local.node(), Instant::now() + Duration::from_millis(timeout_ms.into()));
+        let requests = batch.iter().map(|it| postcard::from_bytes::<ReadRequest>(it));
+        let requests =
+            requests.collect::<Result<Vec<_>, _>>().map_err(|error| Fault::BadInput {
+                reason: format!("node {} has forwarded a malformed read: {error:?}", self.from),
+            })?;
+        let has_members = requests.iter().any(|it| matches!(it, ReadRequest::Members));
+        let batch = self.batch(requests.len());
+        self.dispatcher.serve_forwarded(&batch, requests, deadline);
+        let results = batch.wait_until(deadline).await;
+        batch.take_bills().into_iter().for_each(|it| self.account.hold_until_flushed(it.charge));
+        let applied = self.dispatcher.gate.applied();
+        let membership = has_members.then(|| {
+            let mut encoded = Vec::new();
+            encode_membership_into(self.dispatcher.cluster.current().membership(), &mut encoded);
+            encoded.into()
+        });
+        Ok(Reads {
+            outcomes: Vec::from_iter(
+                results.into_iter().map(|it| it.unwrap_or(Err(Fault::Timeout { node }))),
+            ),
+            index: applied.index.0,
+            revision: applied.revision,
+            access_epoch: self.dispatcher.auth.live.epoch(),
+            membership,
+        })
+    }
+
+    async fn access(self, _: Context) -> Bytes {
+        let access = self.dispatcher.auth.live.now();
+        postcard::to_vec(&*access).expect("serializing plain data cannot fail").into()
     }
 }

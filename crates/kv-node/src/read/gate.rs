@@ -6,6 +6,8 @@
 //! stale          is the data young enough? ───────────────────────────────────────┘
 //! ```
 //!
+//! A follower that is slow to apply takes its reads out of the gate, and forwards them (`cluster/forward_reads.rs`).
+//!
 //! Reads never block a network thread on the disk: reader threads serve them from bounded queues (`queues.rs`). No reader
 //! is woken before a read is ready, and the caller is woken once for all its reads. A barrier, or a single read of a key in
 //! memory, is served inline, which is faster than waking a thread.
@@ -60,7 +62,7 @@ impl ReadGate {
         state: Option<StateReader>,
         queues: ReadQueues,
     ) -> Self {
-        let access = state.as_ref().map(|state| state.access().now()).unwrap_or_default();
+        let access = state.as_ref().map(|state| state.access().applied()).unwrap_or_default();
         let waiting = Mutex::new(Waiting { applied, access, ..Waiting::default() });
         Self { node, waiting_max, waiting, state, queues }
     }
@@ -123,6 +125,7 @@ impl ReadGate {
             | ReadRequest::Backups
             | ReadRequest::Space(_)
             | ReadRequest::Held(_)
+            | ReadRequest::TokenExpiry(_)
             | ReadRequest::Changes(..) => None,
         })
     }
@@ -137,10 +140,10 @@ impl ReadGate {
         self.waiting.lock().count
     }
 
-    /// Returns the visible revision, and the users and roles of the same state.
-    pub fn access(&self) -> (u64, Arc<Access>) {
+    /// Returns the visible position, and the users and roles of the same state.
+    pub fn access(&self) -> (Applied, Arc<Access>) {
         let waiting = self.waiting.lock();
-        (waiting.applied.revision, Arc::clone(&waiting.access))
+        (waiting.applied, Arc::clone(&waiting.access))
     }
 
     /// Advances the visible position, and releases the reads that waited for it.
@@ -155,7 +158,7 @@ impl ReadGate {
             );
             waiting.applied = applied;
             if let Some(state) = &self.state {
-                waiting.access = state.access().now();
+                waiting.access = state.access().applied();
             }
             while let Some(first) = waiting.for_index.first_entry()
                 && *first.key() <= applied.index
@@ -174,15 +177,16 @@ impl ReadGate {
         }
     }
 
-    /// Removes and returns the selected reads that wait for their read index. Barriers stay, since their purpose is
-    /// to wait, and some are part of a write that a client would not send to another node.
-    pub(crate) fn take_waiting_for_index(&self, select: impl Fn(&ReadJob) -> bool) -> Vec<ReadJob> {
-        let mut waiting = self.waiting.lock();
+    /// Removes and returns the waiting reads that another node can serve.
+    pub(crate) fn take_forwardable(&self) -> Vec<ReadJob> {
+        let waiting = &mut *self.waiting.lock();
         let mut jobs = Vec::new();
-        waiting.for_index.retain(|_index, list| {
-            jobs.extend(list.extract_if(.., |job| !job.is_barrier() && select(job)));
+        let mut take = |list: &mut Vec<ReadJob>| {
+            jobs.extend(list.extract_if(.., |job| job.is_forwardable()));
             !list.is_empty()
-        });
+        };
+        waiting.for_index.retain(|_index, list| take(list));
+        waiting.for_revision.retain(|_revision, list| take(list));
         waiting.count -= jobs.iter().map(ReadJob::len).sum::<usize>();
         jobs
     }

@@ -111,6 +111,10 @@ impl Reader {
                 Self { state: self.state.with_held_history(), ..self.clone() }
                     .read(request, account, until)
             }
+            ReadRequest::TokenExpiry(token) => Ok(Response::Count {
+                revision: self.state.applied().revision,
+                count: self.state.access().token_expiry_ms(*token).unwrap_or(0),
+            }),
             ReadRequest::Access => {
                 let report = self.state.access().now().report();
                 Ok(Response::Admin(AdminResponse::Access(Growing(report))))

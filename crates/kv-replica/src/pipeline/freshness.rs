@@ -5,8 +5,7 @@
 //! index is applied, the state includes every write that was acknowledged before the probe began. Only the node's own clock
 //! is involved.
 //!
-//! The probes also show whether a read is worth holding. Only time in which the node has run counts against it, so one that was
-//! paused gets its chance to catch up.
+//! The probes also show how long a linearizable read would wait here: as long as a confirmed index takes to be applied.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -16,21 +15,21 @@ use crate::Consensus;
 
 /// The interval between probes, in heartbeats.
 const INTERVAL_HEARTBEATS: u32 = 4;
+/// A follower forwards reads once a confirmed index has waited this many heartbeats to be applied.
+const FORWARD_HEARTBEATS: u32 = 2;
 /// The limit on confirmed probes whose index is not applied yet.
 const CONFIRMED_MAX: usize = 64;
 /// A large write stalls the apply on all nodes, so it counts as lag only after this many stall thresholds.
 const APPLY_STALLS: u32 = 3;
-/// A follower that is behind is stuck after this many stall thresholds without progress.
-const STUCK_STALLS: u32 = 5;
 
 /// The ability of a node to serve current data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Lag {
-    /// It is a follower that has long lacked committed entries, so another node would serve a read sooner.
+    /// It is a follower whose reads would wait, so the leader serves them sooner.
+    pub delays_reads: bool,
+    /// It is a follower that has long lacked committed entries.
     pub is_behind: bool,
-    /// It also makes no progress.
-    pub is_stuck: bool,
-    /// The time since a quorum last confirmed a probe, or zero before the first.
+    /// The time that the node has run since a quorum last confirmed a probe, or zero before the first.
     pub unconfirmed_for: Duration,
 }
 
@@ -45,7 +44,7 @@ struct Confirmed {
 /// The probes of one node.
 #[derive(Debug)]
 pub struct Freshness {
-    interval: Duration,
+    heartbeat: Duration,
     stall: Duration,
     /// The start of the last probe.
     probed_at: Option<Micros>,
@@ -54,17 +53,14 @@ pub struct Freshness {
     current_at: Option<Micros>,
     observed_at: Micros,
     unconfirmed_for: Option<Duration>,
-    /// The applied index and the number of snapshot chunks, and for how long they have stood still behind a probe.
-    progress: (LogIndex, u64),
-    still_for: Duration,
 }
 
 impl Freshness {
     /// Creates the state of a node whose data is of unknown age. `stall` is `raft.disk-stall`.
     #[must_use]
-    pub fn new(heartbeat: Duration, stall: Duration) -> Self {
+    pub const fn new(heartbeat: Duration, stall: Duration) -> Self {
         Self {
-            interval: heartbeat * INTERVAL_HEARTBEATS,
+            heartbeat,
             stall,
             probed_at: None,
             is_probing: false,
@@ -72,15 +68,15 @@ impl Freshness {
             current_at: None,
             observed_at: Micros(0),
             unconfirmed_for: None,
-            progress: (LogIndex(0), 0),
-            still_for: Duration::ZERO,
         }
     }
 
     /// Begins a probe if one is due. The caller must then request a read index, and call [`Self::finish_probe`].
-    pub fn begin_probe(&mut self, now: Micros) -> bool {
-        let is_due =
-            !self.is_probing && self.probed_at.is_none_or(|at| at.after(self.interval) <= now);
+    ///
+    /// A probe that `joins_reads` shares their round and costs nothing, so it is due sooner.
+    pub fn begin_probe(&mut self, now: Micros, joins_reads: bool) -> bool {
+        let interval = self.heartbeat * if joins_reads { 1 } else { INTERVAL_HEARTBEATS };
+        let is_due = !self.is_probing && self.probed_at.is_none_or(|at| at.after(interval) <= now);
         if is_due {
             (self.probed_at, self.is_probing) = (Some(now), true);
         }
@@ -105,39 +101,36 @@ impl Freshness {
         self.current_at
     }
 
-    /// Returns the lag of a node whose `progress` is its applied index and the number of snapshot chunks that it has received.
-    pub fn lag<W>(
-        &mut self,
-        now: Micros,
-        progress: (LogIndex, u64),
-        consensus: &Consensus<W>,
-    ) -> Lag {
-        self.observe(now, progress, self.is_behind(now, consensus))
-    }
-
-    fn observe(&mut self, now: Micros, progress: (LogIndex, u64), is_behind: bool) -> Lag {
-        let ran = now.since(std::mem::replace(&mut self.observed_at, now)).min(self.stall / 2);
-        let is_still = std::mem::replace(&mut self.progress, progress) == progress
-            && !self.confirmed.is_empty();
-        self.still_for = if is_still { self.still_for + ran } else { Duration::ZERO };
-        self.unconfirmed_for = self.unconfirmed_for.map(|it| it + ran);
-        Lag {
-            is_behind,
-            is_stuck: is_behind && self.still_for >= self.stall * STUCK_STALLS,
-            unconfirmed_for: self.unconfirmed_for.unwrap_or_default(),
+    /// Returns the lag, as of the last call of [`Self::current_at`].
+    pub fn lag<W>(&mut self, now: Micros, consensus: &Consensus<W>) -> Lag {
+        let unconfirmed_for = self.observe(now);
+        if !self.is_overdue(now) {
+            return Lag { delays_reads: false, is_behind: false, unconfirmed_for };
         }
-    }
-
-    fn is_behind<W>(&self, now: Micros, consensus: &Consensus<W>) -> bool {
         let overdue = |limit| {
             self.confirmed.iter().take_while(move |it| it.confirmed_at.after(limit) <= now).last()
         };
-        let Some(probe) = overdue(self.stall) else { return false };
         let status = consensus.core().status();
-        status.leader != Some(status.id)
-            && (status.durable < probe.index
+        let is_follower = status.leader != Some(status.id);
+        let is_behind = overdue(self.stall).is_some_and(|probe| {
+            status.durable < probe.index
                 || consensus.core().is_apply_stalled()
-                    && overdue(self.stall * APPLY_STALLS).is_some())
+                    && overdue(self.stall * APPLY_STALLS).is_some()
+        });
+        Lag { delays_reads: is_follower, is_behind: is_follower && is_behind, unconfirmed_for }
+    }
+
+    /// Returns whether a confirmed index has waited too long to be applied.
+    fn is_overdue(&self, now: Micros) -> bool {
+        let limit = self.heartbeat * FORWARD_HEARTBEATS;
+        self.confirmed.front().is_some_and(|it| it.confirmed_at.after(limit) <= now)
+    }
+
+    /// Returns the time without a confirmation. A pause of the process counts little, so that the node gets its chance.
+    fn observe(&mut self, now: Micros) -> Duration {
+        let ran = now.since(std::mem::replace(&mut self.observed_at, now)).min(self.stall / 2);
+        self.unconfirmed_for = self.unconfirmed_for.map(|it| it + ran);
+        self.unconfirmed_for.unwrap_or_default()
     }
 }
 
@@ -157,14 +150,14 @@ mod tests {
     fn data_is_as_old_as_the_start_of_the_last_applied_probe() {
         let mut freshness = freshness();
         assert_eq!(freshness.current_at(LogIndex(9)), None, "the node has just started");
-        assert!(freshness.begin_probe(ms(100)));
-        assert!(!freshness.begin_probe(ms(5_000)), "the response is late");
+        assert!(freshness.begin_probe(ms(100), false));
+        assert!(!freshness.begin_probe(ms(5_000), false), "the response is late");
         freshness.finish_probe(ms(5_000), Some(LogIndex(10)));
         assert_eq!(freshness.current_at(LogIndex(9)), None);
         assert_eq!(freshness.current_at(LogIndex(10)), Some(ms(100)));
-        assert!(freshness.begin_probe(ms(5_000)));
+        assert!(freshness.begin_probe(ms(5_000), false));
         freshness.finish_probe(ms(5_100), None);
-        assert!(!freshness.begin_probe(ms(5_100)), "it is too early");
+        assert!(!freshness.begin_probe(ms(5_100), false), "it is too early");
         assert_eq!(freshness.current_at(LogIndex(99)), Some(ms(100)));
     }
 
@@ -172,7 +165,7 @@ mod tests {
     fn node_that_applies_nothing_keeps_few_probes_including_the_latest() {
         let mut freshness = freshness();
         for second in 1..=1_000 {
-            assert!(freshness.begin_probe(ms(second * 1_000)));
+            assert!(freshness.begin_probe(ms(second * 1_000), false));
             freshness.finish_probe(ms(second * 1_000), Some(LogIndex(second)));
         }
         assert_eq!(freshness.confirmed.len(), CONFIRMED_MAX);
@@ -180,20 +173,23 @@ mod tests {
     }
 
     #[test]
-    fn follower_is_stuck_only_after_running_without_progress() {
+    fn reads_are_overdue_after_two_heartbeats_and_until_their_index_is_applied() {
         let mut freshness = freshness();
-        freshness.begin_probe(ms(0));
+        assert!(freshness.begin_probe(ms(0), true));
+        freshness.finish_probe(ms(80), Some(LogIndex(10)));
+        assert!(!freshness.is_overdue(ms(179)), "the round trip does not count");
+        assert!(freshness.is_overdue(ms(180)));
+        assert!(!freshness.begin_probe(ms(180), false));
+        assert!(freshness.begin_probe(ms(180), true));
+        freshness.current_at(LogIndex(10));
+        assert!(!freshness.is_overdue(ms(180)));
+    }
+
+    #[test]
+    fn pause_does_not_count_as_time_without_a_quorum() {
+        let mut freshness = freshness();
+        freshness.begin_probe(ms(0), false);
         freshness.finish_probe(ms(0), Some(LogIndex(1_000)));
-        let paused = freshness.observe(ms(60_000), (LogIndex(0), 0), true);
-        assert!(!paused.is_stuck && paused.unconfirmed_for < Duration::from_secs(1), "{paused:?}");
-        let mut ticks = (601..).map(|tick| ms(tick * 100));
-        let mut gets_stuck = |seconds: usize, applied, chunks| {
-            let mut ticks = ticks.by_ref().take(10 * seconds);
-            ticks.any(|now| freshness.observe(now, (LogIndex(applied), chunks), true).is_stuck)
-        };
-        assert!(!(1..10).any(|chunks| gets_stuck(4, 0, chunks)), "it receives a snapshot");
-        assert!(!(1..10).any(|applied| gets_stuck(4, applied, 9)), "it applies the log");
-        assert!(gets_stuck(2, 9, 9));
-        assert!(!gets_stuck(1, 10, 9));
+        assert!(freshness.observe(ms(60_000)) < Duration::from_secs(1));
     }
 }

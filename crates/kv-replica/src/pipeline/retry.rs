@@ -6,6 +6,7 @@
 //! | outcome unknown | retry if the client cannot and the request is idempotent |
 //! | a pooled session has expired | retry in a new session, unless an earlier attempt may have committed |
 //! | a queue is full, or a read is rejected for any lack of capacity | retry if the client cannot |
+//! | a read finds this node behind, and cannot be forwarded | retry if the client cannot |
 //! | anything else, or no time left | respond |
 
 use std::time::Duration;
@@ -109,7 +110,10 @@ impl Retries {
                 command::validate(command.clone()).is_ok_and(|needed| needed <= attempt.level)
             }
             _ if !attempt.server_retries => false,
-            (Fault::Overloaded { .. } | Fault::Saturated { .. }, RequestKind::Read) => true,
+            (
+                Fault::Overloaded { .. } | Fault::Saturated { .. } | Fault::TooStale { .. },
+                RequestKind::Read,
+            ) => true,
             (Fault::Saturated { cause: Overload::ReadQueue | Overload::WriteQueue, .. }, _) => true,
             (Fault::SessionExpired { .. } | Fault::BadSequence { .. }, _) => {
                 return (!self.is_indeterminate).then_some(Decision::NewSession);

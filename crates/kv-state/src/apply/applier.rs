@@ -450,7 +450,7 @@ impl Applier {
         }
         run.set_extra(self.state.extra())?;
         // Publish permissions before data, so that a revoked permission never exposes a later write.
-        if self.live_access.epoch() != self.access.epoch() {
+        if self.live_access.applied().epoch() != self.access.epoch() {
             self.live_access.publish(Arc::clone(&self.access));
         }
         run.publish()?;

@@ -105,7 +105,7 @@ impl Caller {
 
     /// Describes `members`, with the names and URLs that this node knows.
     fn list(&self, members: Vec<MemberStatus>) -> MembersResponse {
-        let membership = self.view().membership();
+        let membership = self.view().known_membership();
         let members =
             members.into_iter().map(|it| self.describe_member(&it, &membership)).collect();
         // As in etcd, the header has no revision.

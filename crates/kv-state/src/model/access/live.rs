@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use arc_swap::{ArcSwap, Guard};
 use kv_types::TokenId;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
 use super::{Access, Extensions, NOBODY, UserId};
 use crate::model::{lease::LeaseTable, limits::UserLimits, partitions::MetaRow};
@@ -15,7 +15,10 @@ pub struct LiveAccess(Arc<Live>);
 
 #[derive(Debug, Default)]
 struct Live {
+    /// The newer of `applied` and those that were adopted from the leader.
     now: ArcSwap<Access>,
+    /// Its lock also orders the updates of `now`.
+    applied: Mutex<Arc<Access>>,
     /// The owners of leases that have one.
     lease_owners: RwLock<BTreeMap<u64, UserId>>,
     /// The number of leases that each user owns, including [`NOBODY`].
@@ -25,10 +28,23 @@ struct Live {
 }
 
 impl LiveAccess {
-    /// Returns the current users and roles.
+    /// Returns the latest users and roles that this node knows.
     #[inline]
     pub fn now(&self) -> Arc<Access> {
         self.0.now.load_full()
+    }
+
+    /// Returns the users and roles that this node has applied.
+    pub fn applied(&self) -> Arc<Access> {
+        Arc::clone(&self.0.applied.lock())
+    }
+
+    /// Uses the leader's users and roles until this node has applied them, unless it knows newer ones.
+    pub fn adopt(&self, access: Access) {
+        let _applied = self.0.applied.lock();
+        if access.is_newer_than(&self.0.now.load()) {
+            self.0.now.store(Arc::new(access));
+        }
     }
 
     /// Returns the current [`Access::epoch`].
@@ -69,7 +85,12 @@ impl LiveAccess {
     }
 
     pub(crate) fn publish(&self, access: Arc<Access>) {
-        self.0.now.store(access);
+        let mut applied = self.0.applied.lock();
+        let now = self.0.now.load();
+        if Arc::ptr_eq(&now, &applied) || !now.is_newer_than(&access) {
+            self.0.now.store(Arc::clone(&access));
+        }
+        *applied = access;
     }
 
     pub(crate) fn publish_limits(&self, limits: &Arc<UserLimits>) {

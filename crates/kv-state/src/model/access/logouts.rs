@@ -11,7 +11,9 @@ use crate::{level::Level, model::partitions::MetaRow};
 const GRACE_MS: u64 = 120_000;
 
 /// What a logout has ended.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize,
+)]
 pub(crate) enum Ended {
     /// All tokens of the user that were issued with this expiry.
     Expiry(u64),

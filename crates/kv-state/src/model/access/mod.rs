@@ -77,8 +77,8 @@ const PERMISSIONS_MAX: usize = 1_000;
 /// The maximum number of permissions that an error lists.
 const PERMISSIONS_SHOWN: usize = 5;
 
-/// All users and roles.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// All users and roles. Its serialized form is part of the protocol between nodes.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Access {
     settings: Settings,
     /// The auth revision, once a change at level 4 has stored it.
@@ -141,6 +141,11 @@ impl Access {
     #[inline]
     pub const fn epoch(&self) -> u64 {
         self.settings.epoch
+    }
+
+    /// Returns whether this state follows `other`. A takeover may lose log entries, so the incarnation counts first.
+    fn is_newer_than(&self, other: &Self) -> bool {
+        (self.first_revision, self.epoch()) > (other.first_revision, other.epoch())
     }
 
     /// Returns the auth revision. It continues from the epoch, which release 0.3.0 reported in its place.

@@ -1,0 +1,208 @@
+//! Forwards the reads of a follower that is slow to apply the log.
+//!
+//! They have a connection of their own, so that neither stalled writes nor renewals share a queue with large responses. The leader
+//! serves them linearizably. This node authorizes and charges each response as if it had read it, after adopting the leader's users and
+//! roles if they are newer than its own.
+//!
+//! A read has no effect, so after any failure of the connection it is simply routed again.
+
+use std::time::Duration;
+
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use kv_state::access::LiveAccess;
+use kv_types::{FORWARDED_READS_VERSION, Fault, Outcome, Overload, Success, Threshold};
+use raft_core::{LogIndex, NodeId, codec::decode_membership};
+use raft_rpc::{
+    Connection,
+    nodes::{LeaderClient, Reads, call_within},
+};
+use tokio::{
+    sync::{Mutex, mpsc},
+    time::Instant,
+};
+
+use super::{
+    ClusterHandle,
+    forward::{Route, millis},
+};
+use crate::handle::{leader_state::Position, pending::ReadJob};
+
+/// The number of jobs that may be queued for one peer. Further ones are rejected as overloaded.
+const QUEUE_JOBS: usize = 16_384;
+/// The maximum number of calls in flight to one peer.
+const IN_FLIGHT_MAX: Threshold = Threshold::new("forwarded read calls", 64);
+/// Jobs share a call until it has this many reads.
+const CALL_READS: usize = 256;
+
+/// The sending end of a [`ReadLane`].
+#[derive(Clone, Debug)]
+pub(crate) struct ReadForwarder(mpsc::Sender<ReadJob>);
+
+impl ClusterHandle {
+    /// Returns the route for the reads of this node, if they would wait here and the leader can serve them.
+    pub(crate) fn read_forwarder(&self) -> Option<ReadForwarder> {
+        if !self.consensus.data_age.delays_reads() {
+            return None;
+        }
+        let cluster = self.current();
+        let leader = cluster.peer(self.consensus.role().leader?)?;
+        let is_supported = leader.link.watch().borrow().version >= FORWARDED_READS_VERSION;
+        is_supported.then(|| leader.forwarder.reads.clone())
+    }
+}
+
+impl ReadForwarder {
+    /// Queues the reads of one call to `node`.
+    pub(crate) fn send(&self, node: u64, job: ReadJob) {
+        if let Err(rejected) = self.0.try_send(job) {
+            rejected.into_inner().fail(&Overload::ReadQueue.at(node));
+        }
+    }
+}
+
+/// The queue of reads for one peer.
+pub(super) struct ReadLane {
+    route: Route,
+    queue: mpsc::Receiver<ReadJob>,
+}
+
+/// One connection of a lane.
+struct Session<'a> {
+    cluster: &'a ClusterHandle,
+    peer: NodeId,
+    client: LeaderClient,
+    /// Lets one call fetch the users and roles for all.
+    fetching: Mutex<()>,
+}
+
+impl ReadLane {
+    pub(super) fn new(route: Route) -> (ReadForwarder, Self) {
+        let (sender, queue) = mpsc::channel(QUEUE_JOBS);
+        (ReadForwarder(sender), Self { route, queue })
+    }
+
+    /// Runs until every [`ReadForwarder`] is dropped.
+    pub(super) async fn run(mut self) {
+        let mut jobs = Vec::new();
+        while self.queue.recv_many(&mut jobs, QUEUE_JOBS).await > 0 {
+            if let Some((Connection { client, dispatch, .. }, _backlog)) =
+                self.route.connect().await
+                && let Some(client) = client.into_typed()
+            {
+                self.serve(client, dispatch, &mut jobs).await;
+            }
+            jobs.drain(..).for_each(|job| job.fail(&unreachable(&self.route.cluster)));
+        }
+    }
+
+    /// Forwards `jobs` and their successors until the connection ends, or the peer loses leadership with calls in flight.
+    async fn serve(
+        &mut self,
+        client: LeaderClient,
+        mut dispatch: impl Future + Unpin,
+        jobs: &mut Vec<ReadJob>,
+    ) {
+        let Self { route, queue } = self;
+        let session =
+            Session { cluster: &route.cluster, peer: route.peer, client, fetching: Mutex::new(()) };
+        let mut broken = Box::pin(route.link_broken());
+        let mut in_flight = FuturesUnordered::new();
+        loop {
+            while in_flight.len() < IN_FLIGHT_MAX.get()
+                && let Some(call) = next_call(jobs)
+            {
+                in_flight.push(session.forward(call));
+            }
+            kv_runtime::select! {
+                biased;
+                Some(()) = in_flight.next(), if !in_flight.is_empty() => {}
+                _ended = &mut dispatch => break,
+                () = &mut broken => break,
+                () = route.replaced(), if !in_flight.is_empty() => break,
+                count = queue.recv_many(jobs, CALL_READS), if jobs.is_empty() => if count == 0 {
+                    break;
+                },
+            }
+        }
+        // Without the dispatch task, every call in flight fails immediately.
+        drop(dispatch);
+        while in_flight.next().await.is_some() {}
+    }
+}
+
+/// Removes the jobs of the next call. A call is answered as a whole, so a scan travels alone.
+fn next_call(jobs: &mut Vec<ReadJob>) -> Option<Vec<ReadJob>> {
+    let mut reads = 0;
+    let lookups = jobs.iter().take_while(|job| {
+        reads += job.len();
+        reads <= CALL_READS && !job.has_scan()
+    });
+    let count = lookups.count().max(1);
+    (!jobs.is_empty()).then(|| jobs.drain(..count).collect())
+}
+
+/// Returns the error after which a read is routed again.
+fn unreachable(cluster: &ClusterHandle) -> Fault {
+    Fault::NoLeader { node: cluster.local.node() }
+}
+
+impl Session<'_> {
+    async fn forward(&self, jobs: Vec<ReadJob>) {
+        match self.read(&jobs).await {
+            Ok(outcomes) => {
+                let mut outcomes = outcomes.into_iter().map(|outcome| match outcome {
+                    // This node is not, so its client must not be told so.
+                    Err(Fault::ShuttingDown { .. }) => Err(unreachable(self.cluster)),
+                    outcome => outcome.and_then(Success::into_response),
+                });
+                for job in jobs {
+                    if let Some(unanswered) = job.execute(|_request, _account| outcomes.next()) {
+                        unanswered.fail(&unreachable(self.cluster));
+                    }
+                }
+            }
+            Err(error) => jobs.into_iter().for_each(|job| job.fail(&error)),
+        }
+    }
+
+    /// Makes one call, and records the leader's state before any of its responses is delivered.
+    async fn read(&self, jobs: &[ReadJob]) -> Outcome<Vec<Outcome>> {
+        let reads = || jobs.iter().flat_map(ReadJob::reads);
+        let deadline = jobs.iter().map(ReadJob::deadline).max().unwrap_or_else(Instant::now);
+        let left = || deadline.saturating_duration_since(Instant::now());
+        let Some(first) = reads().next().filter(|_| !left().is_zero()) else {
+            return Err(Fault::Timeout { node: self.cluster.local.node() });
+        };
+        let batch = Vec::from_iter(reads().map(|read| read.request.encode()));
+        self.cluster.telemetry.metrics.forwarded.add(batch.len() as u64);
+        let call = call_within(left(), |context| self.client.read(context, batch, millis(left())));
+        let Reads { outcomes, index, revision, access_epoch, membership } =
+            call.await.map_err(|error| self.failed(&error))??;
+        self.adopt_access(first.auth.live(), access_epoch, left()).await?;
+        let membership = membership.map(decode_membership).transpose();
+        self.cluster.consensus.leader_state.record(
+            Position { index: LogIndex(index), revision },
+            membership.map_err(|error| self.failed(&error))?,
+        );
+        Ok(outcomes)
+    }
+
+    /// Fetches the users and roles of `epoch` or later, unless this node has them.
+    async fn adopt_access(&self, live: &LiveAccess, epoch: u64, timeout: Duration) -> Outcome<()> {
+        if live.epoch() == epoch {
+            return Ok(());
+        }
+        let _fetching = self.fetching.lock().await;
+        if live.epoch() != epoch {
+            let encoded = call_within(timeout, |context| self.client.access(context)).await;
+            let encoded = encoded.map_err(|error| self.failed(&error))?;
+            live.adopt(postcard::from_bytes(&encoded).map_err(|error| self.failed(&error))?);
+        }
+        Ok(())
+    }
+
+    fn failed(&self, error: &dyn std::error::Error) -> Fault {
+        tracing::debug!(target: super::forward::LOG_TARGET, peer = self.peer.get(), %error, "cannot forward reads");
+        unreachable(self.cluster)
+    }
+}

@@ -1,0 +1,243 @@
+//! Linearizable reads at a follower that is slow to apply the log.
+
+use std::{any::Any, time::Duration};
+
+use futures::future::join_all;
+use kv_client::{Consistency, prefix};
+use kv_test_client::{FrontEnd, Op, Rejection, Session, ok, value};
+use kv_testbed::{Cluster, Links, Setup, until};
+use raft_rpc::{
+    AccessChange,
+    etcd::{
+        client::Channel,
+        messages::{
+            LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MemberListRequest, MembersResponse,
+            Operation, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
+        },
+    },
+};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    native::{Native, other_than},
+    secured::Secured,
+};
+
+/// The time to notice the lag, and a few round trips.
+const PROMPT: Duration = Duration::from_millis(500);
+
+async fn promptly<T>(read: impl IntoFuture<Output = T>) -> T {
+    timeout(PROMPT, read).await.expect("the read is held")
+}
+
+async fn range(etcd: &Channel, request: RangeRequest) -> RangeResponse {
+    promptly(etcd.ask("etcdserverpb.KV/Range", &request)).await.unwrap()
+}
+
+fn all_of(prefix: &str) -> RangeRequest {
+    let (key, range_end) = (format!("{prefix}/").into(), format!("{prefix}0").into());
+    RangeRequest { key, range_end, ..RangeRequest::default() }
+}
+
+/// Makes a node lag until the result is dropped.
+type Fault = fn(&Cluster, u64) -> Box<dyn Any>;
+
+const FAULTS: [Fault; 3] = [
+    |cluster, node| Box::new(cluster.disk(node).stall()),
+    |cluster, node| Box::new(cluster.process(node).pause(Some("kv-apply"))),
+    |cluster, node| {
+        let files = cluster.disk(node).files;
+        files.set_capacity(Some(files.used()));
+        Box::new(())
+    },
+];
+
+#[test]
+fn follower_that_applies_nothing_serves_every_kind_of_read() {
+    for fault in FAULTS {
+        Setup::nodes(3).run(async |cluster| {
+            let leader = cluster.leader().await;
+            let (writer, follower) = (cluster.client_of(leader), other_than(leader));
+            let (kv, etcd) = (cluster.client_of(follower), cluster.etcd(follower).await);
+            let _fault = fault(cluster, follower);
+            // Several pages, and more than the follower has allocated for its log.
+            for number in 0..40 {
+                writer.put(format!("app/{number:02}"), value(300_000)).await.unwrap();
+            }
+            let lease = writer.lease(Duration::from_secs(600)).await.unwrap().id();
+            let written = writer.put("app/last", "1").await.unwrap().revision;
+            let learner = writer.cluster().add_learner("127.0.0.9:2", "127.0.0.9:1").await;
+            learner.unwrap();
+
+            assert_eq!(promptly(kv.get("app/last")).await.unwrap().unwrap().value, "1");
+            let session = kv.get("app/last").consistency(Consistency::AtLeast(written));
+            assert!(promptly(session).await.unwrap().is_some());
+            assert_eq!(promptly(kv.count(prefix("app/"))).await.unwrap().count, 41);
+
+            assert_eq!(range(&etcd, all_of("app")).await.kvs.len(), 41);
+            let past =
+                RangeRequest { revision: written.cast_signed() - 1, limit: 1, ..all_of("app") };
+            let past = range(&etcd, past).await;
+            assert_eq!((past.count, past.header.unwrap().revision), (40, written.cast_signed()));
+            let read = RangeRequest { key: "app/last".into(), ..RangeRequest::default() };
+            let success = vec![RequestOp { request: Some(Operation::Range(read)) }];
+            let request = TxnRequest { success, ..TxnRequest::default() };
+            let found: TxnResponse =
+                promptly(etcd.ask("etcdserverpb.KV/Txn", &request)).await.unwrap();
+            assert_eq!(found.header.unwrap().revision, written.cast_signed());
+
+            let request = MemberListRequest { linearizable: true };
+            let listed = etcd.ask::<MembersResponse>("etcdserverpb.Cluster/MemberList", &request);
+            assert_eq!(promptly(listed).await.unwrap().members.len(), 4);
+            let request = LeaseTimeToLiveRequest { id: lease.cast_signed(), keys: false };
+            let found =
+                etcd.ask::<LeaseTimeToLiveResponse>("etcdserverpb.Lease/LeaseTimeToLive", &request);
+            assert_eq!(promptly(found).await.unwrap().granted_ttl, 600);
+
+            assert!(cluster.parts(follower).state.applied().revision < written, "it does not lag");
+        });
+    }
+}
+
+#[test]
+fn empty_node_serves_reads_while_it_fetches_the_data() {
+    Setup::nodes(1).run(async |cluster| {
+        let writer = cluster.client_of(1);
+        join_all((0..100).map(async |number| {
+            writer.put(format!("app/{number:02}"), value(100_000)).await.unwrap()
+        }))
+        .await;
+        cluster.network().throttle(&[1], &[2], 500_000);
+        crate::members::add(cluster, &Native::connect(cluster, 1).await).await;
+        let (etcd, parts) = (cluster.etcd(2).await, cluster.parts(2));
+        until("it knows the leader", async || parts.consensus.role().leader.is_some()).await;
+        for _ in 0..10 {
+            let request = RangeRequest { count_only: true, ..all_of("app") };
+            let counted = etcd.ask::<RangeResponse>("etcdserverpb.KV/Range", &request);
+            let counted = timeout(4 * PROMPT, counted).await.expect("the read is held");
+            assert_eq!(counted.unwrap().count, 100);
+        }
+        assert!(parts.state.applied().revision < 100, "it does not lag");
+    });
+}
+
+#[test]
+fn lagging_follower_authorizes_with_the_users_and_roles_of_the_leader() {
+    Secured::run(3, async |secured| {
+        let Secured { cluster, entry, root } = &secured;
+        root.put("app/key", 0).await;
+        let mut sessions = join_all(FrontEnd::ALL.map(|it| secured.session(it, "ci"))).await;
+        let _pause = cluster.process(*entry).pause(Some("kv-apply"));
+
+        let leader = cluster.endpoint(cluster.leader().await);
+        let mut root = Session::connect(FrontEnd::Native, secured.connector(), leader).await;
+        root.login("alice", "alice").await.unwrap();
+        root.deny("app/").await;
+        root.allow("new/").await;
+        root.put("new/key", 0).await;
+        root.add_user("late").await;
+        root.change_access(AccessChange::Grant { user: "late".into(), role: "app".into() }).await;
+
+        for session in &mut sessions {
+            assert_eq!(promptly(session.run(Op::Range("app/"))).await, Err(Rejection::Denied));
+            assert_eq!(promptly(session.run(Op::Range("new/"))).await, ok(&["new/key"]));
+        }
+        let mut late = promptly(secured.session(FrontEnd::Grpc, "late")).await;
+        assert_eq!(promptly(late.run(Op::Get("new/key"))).await, ok(&["new/key"]));
+    });
+}
+
+#[test]
+fn lagging_follower_accepts_a_token_that_other_nodes_have_extended() {
+    const TTL: Duration = Duration::from_secs(10);
+    Secured::run_with(
+        3,
+        |it| it.auth.token_ttl = TTL,
+        async |secured| {
+            let cluster = secured.cluster;
+            secured.root.put("app/key", 0).await;
+            let mut at_follower = secured.session(FrontEnd::Grpc, "ci").await;
+            let leader = cluster.endpoint(cluster.leader().await);
+            let mut at_leader = Session::connect(FrontEnd::Grpc, secured.connector(), leader).await;
+            at_leader.token.clone_from(&at_follower.token);
+
+            let _pause = cluster.process(secured.entry).pause(Some("kv-apply"));
+            for _ in 0..10 {
+                at_leader.run(Op::Get("app/key")).await.unwrap();
+                sleep(TTL / 3).await;
+            }
+            assert_eq!(promptly(at_follower.run(Op::Get("app/key"))).await, ok(&["app/key"]));
+            sleep(2 * TTL).await;
+            assert_eq!(at_follower.run(Op::Get("app/key")).await, Err(Rejection::Unauthenticated));
+        },
+    );
+}
+
+#[test]
+fn forwarded_reads_survive_a_change_of_leader_and_return_to_the_follower() {
+    Setup::nodes(5).run(async |cluster| {
+        let leader = cluster.leader().await;
+        let follower = other_than(leader);
+        let (etcd, node) = (cluster.etcd(follower).await, Native::connect(cluster, follower).await);
+        let stall = cluster.disk(follower).stall();
+        for key in ["app/1", "app/2"] {
+            cluster.client_of(leader).put(key, "").await.unwrap();
+        }
+        assert_eq!(range(&etcd, all_of("app")).await.count, 2);
+
+        let _frozen = cluster.process(leader).pause(None);
+        let request = all_of("app");
+        let found = etcd.ask::<RangeResponse>("etcdserverpb.KV/Range", &request);
+        assert_eq!(timeout(4 * PROMPT, found).await.unwrap().unwrap().count, 2);
+
+        drop(stall);
+        sleep(PROMPT).await;
+        let forwarded = node.status().await.forwarded;
+        assert_eq!(range(&etcd, all_of("app")).await.count, 2);
+        assert_eq!(node.status().await.forwarded, forwarded);
+    });
+}
+
+#[test]
+fn read_of_a_future_revision_holds_up_no_other() {
+    Setup::nodes(3).run(async |cluster| {
+        let leader = cluster.leader().await;
+        let kv = cluster.client_of(other_than(leader));
+        let _pause = cluster.process(other_than(leader)).pause(Some("kv-apply"));
+        cluster.client_of(leader).put("key", value(100_000)).await.unwrap();
+        let future = kv.get("key").consistency(Consistency::AtLeast(1_000)).timeout(4 * PROMPT);
+        let present = async {
+            sleep(PROMPT).await;
+            promptly(kv.get("key")).await
+        };
+        let (future, present) = tokio::join!(future.into_future(), present);
+        future.expect_err("the revision does not exist");
+        assert!(present.unwrap().is_some());
+    });
+}
+
+#[test]
+fn busy_follower_that_keeps_up_forwards_no_read() {
+    Setup::nodes(3).run(async |cluster| {
+        cluster
+            .network()
+            .set_links(Links { latency: Duration::from_millis(40), ..Links::default() });
+        cluster
+            .ids()
+            .iter()
+            .for_each(|id| cluster.disk(*id).set_sync_time(Duration::from_millis(10)));
+        let leader = cluster.leader().await;
+        let (writer, reader) = (cluster.client_of(leader), cluster.client_of(other_than(leader)));
+        let node = Native::connect(cluster, other_than(leader)).await;
+        let forwarded = node.status().await.forwarded;
+        join_all((0..50).map(async |client| {
+            for _ in 0..30 {
+                let key = format!("key/{client}");
+                let written = writer.put(&*key, value(1_000)).await.unwrap().revision;
+                assert_eq!(reader.get(&*key).await.unwrap().unwrap().mod_revision, written);
+            }
+        }))
+        .await;
+        assert_eq!(node.status().await.forwarded, forwarded);
+    });
+}
