@@ -20,6 +20,10 @@ use crate::{
     role::{ElectionTimer, Follower, Role, leader::AppendResponse},
 };
 
+/// A node that cannot campaign forgets its leader after this many election timeouts without a message. No election depends on that,
+/// so it can outwait the retransmissions on a link between sites.
+const SILENT_TIMEOUTS: u32 = 5;
+
 /// The maximum lead of a message's term over the local term. That many elections take decades, and a node that adopted
 /// the highest possible term could never campaign again.
 const TERMS_AHEAD_MAX: u64 = 1 << 32;
@@ -484,9 +488,15 @@ impl Raft {
                     return;
                 }
                 follower.restart_timeout(now);
-                if !after_pause {
-                    self.probe_for_removal();
+                if after_pause {
+                    return;
                 }
+                // A node that cannot campaign has no other way to notice that its leader is gone.
+                let silence = config.election_min * SILENT_TIMEOUTS;
+                if follower.leader.is_some_and(|it| it.last_contact.after(silence) <= now) {
+                    self.become_follower(self.common.term(), None, ElectionTimer::Reset);
+                }
+                self.probe_for_removal();
             }
             Role::PreCandidate(pre) if pre.retry_at <= now => self.start_pre_election(),
             Role::Candidate(candidacy) if candidacy.retry_at <= now => {

@@ -9,7 +9,7 @@ use raft_core::{
 
 use crate::{
     cluster::{Cluster, End, node_id as n, voters},
-    membership::{end, learner, run, with_leader},
+    membership::{end, learner, partition, run, with_leader},
 };
 
 fn disconnect(cluster: &mut Cluster, at: u64, from: u64) {
@@ -139,6 +139,20 @@ fn leaderless_learner_does_not_campaign() {
     cluster.input(id, Input::PeerDisconnected(n(1)));
     run(&mut cluster, 2_000);
     assert_eq!(cluster.status(id).counters.pre_elections, 0);
+}
+
+#[test]
+fn learner_forgets_a_silent_leader_but_outwaits_a_short_outage() {
+    let mut cluster = with_leader(3);
+    let id = learner(&mut cluster, n(1));
+    for (outage_ms, leader) in [(1_200, Some(n(1))), (2_200, None)] {
+        partition(&mut cluster, &[id.get()], &[1, 2, 3]);
+        run(&mut cluster, outage_ms);
+        assert_eq!(cluster.status(id).leader, leader, "after {outage_ms} ms");
+        cluster.cut.clear();
+        run(&mut cluster, 500);
+        assert_eq!(cluster.status(id).leader, Some(n(1)));
+    }
 }
 
 /// Runs the cluster for `millis`. `sync_ms` gives each node's sync time; a sync covers the writes pending at its start.

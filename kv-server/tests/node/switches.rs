@@ -2,10 +2,12 @@
 
 use std::{future::ready, time::Duration};
 
-use futures::StreamExt as _;
+use futures::{StreamExt as _, stream};
 use kv_client::{Client, ErrorKind, WatchEvent};
+use kv_test_client::{WATCH, etcd_watch};
 use kv_testbed::{Cluster, Links, Setup, eventually};
-use tokio::time::{Instant, sleep};
+use raft_rpc::etcd::messages::WatchResponse;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::secured::Secured;
 
@@ -106,5 +108,23 @@ fn writes_do_not_wait_for_standbys() {
         cluster.partition(&[5]);
         cluster.kill(6);
         assert!(time().await <= before);
+    });
+}
+
+#[test]
+fn standby_that_is_cut_off_reports_no_leader_and_ends_watches_that_need_one() {
+    run(async |cluster, _kv| {
+        let etcd = cluster.etcd(4).await.needing_leader();
+        let requests = stream::iter([etcd_watch("key", 0)]).chain(stream::pending());
+        let mut watch = etcd.stream::<WatchResponse>(WATCH, requests).await.unwrap();
+        assert!(watch.next().await.unwrap().unwrap().created);
+        cluster.partition(&SECOND);
+        let ended = timeout(Duration::from_secs(5), watch.next()).await.expect("it is still open");
+        assert!(ended.unwrap_err().message.contains("no leader"));
+        for id in SECOND {
+            assert_eq!(cluster.parts(id).consensus.role().leader, None);
+        }
+        cluster.network().heal();
+        assert!(FIRST.contains(&cluster.leader().await));
     });
 }

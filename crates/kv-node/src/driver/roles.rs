@@ -17,7 +17,7 @@ pub(crate) fn publish(node: u64, consensus: &ConsensusHandle, change: RoleChange
             tracing::info!(target: LOG_TARGET, node, term, leader, "follows")
         }
         (RoleKind::Follower, None) => {
-            tracing::info!(target: LOG_TARGET, node, term, "follows no leader yet")
+            tracing::info!(target: LOG_TARGET, node, term, "follows no leader")
         }
         (RoleKind::PreCandidate, _) => {
             tracing::info!(target: LOG_TARGET, node, term, "election timeout; starting a pre-vote");

@@ -151,7 +151,7 @@ impl Takeovers {
         Ok(())
     }
 
-    /// Returns whether a linearizable read succeeds. A standby remembers its last leader for good, so that proves nothing.
+    /// Returns whether a linearizable read succeeds. A leader that this node hears from may have lost its quorum.
     pub(super) async fn reaches_leader(&self) -> bool {
         self.dispatcher
             .read_internal(ReadRequest::Barrier, Instant::now() + CONNECT_TIMEOUT)
