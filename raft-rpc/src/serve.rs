@@ -4,8 +4,8 @@
 //!
 //! 1. Handlers run on the connection's task, never spawned: dispatching costs no wake-up, and the first,
 //!    synchronous part of the handlers runs in the order of the requests.
-//! 2. No deadline aborts a handler: a handler that waits enforces its own. A cancelled request still gets
-//!    a response, because work that its handler has dispatched cannot be undone.
+//! 2. No deadline aborts a handler: a handler that waits enforces its own. A cancellation drops the
+//!    handler, and the request gets no response.
 //! 3. Requests in flight are bounded. An excess request gets the response from `overloaded`, or fails if
 //!    that returns none.
 //! 4. While the client does not read its responses, no more requests are read.
@@ -19,9 +19,10 @@
 //! 8. A write buffer that large responses have grown is freed once they are sent.
 //! 9. Requests that mostly wait can be [`Parked`]. They have no handler, and do not count as in flight.
 //!
-//! When the connection closes, pending handlers are dropped; work they dispatched is not cancelled.
+//! When the connection closes, pending handlers are dropped.
 
 use std::{
+    collections::BTreeMap,
     future::{Future, poll_fn},
     io,
     pin::{Pin, pin},
@@ -30,7 +31,11 @@ use std::{
 };
 
 use bytes::BytesMut;
-use futures::{Sink as _, Stream as _, StreamExt as _, stream::FuturesUnordered};
+use futures::{
+    Sink as _, Stream as _, StreamExt as _,
+    future::{AbortHandle, abortable},
+    stream::FuturesUnordered,
+};
 use kv_types::{Since, legacy};
 use serde::{Serialize, de::DeserializeOwned};
 use tarpc::{ClientMessage, RequestName, Response as RpcResponse, ServerError, server::Serve};
@@ -146,7 +151,8 @@ where
     let mut unflushed = Unflushed::new(delay);
     let mut unfinished = Unfinished::default();
     let mut has_grown = false;
-    let mut running = FuturesUnordered::new();
+    let (mut running, mut cancellers) =
+        (FuturesUnordered::new(), BTreeMap::<u64, AbortHandle>::new());
     poll_fn(|cx| {
         stopping = stopping || stop.as_mut().poll(cx).is_ready();
         loop {
@@ -156,7 +162,11 @@ where
                 ready?;
                 writable = true;
                 let next = match running.poll_next_unpin(cx) {
-                    Poll::Ready(Some(finished)) => Poll::Ready(finished),
+                    Poll::Ready(Some((id, was_probe, answer))) => {
+                        cancellers.remove(&id);
+                        let Ok(answer) = answer else { continue };
+                        Poll::Ready((id, was_probe, answer))
+                    }
                     Poll::Ready(None) | Poll::Pending => {
                         parked.poll_response(cx).map(|(id, response)| (id, false, Ok(response)))
                     }
@@ -184,7 +194,8 @@ where
                             unflushed.count += 1;
                         } else {
                             let was_probe = is_probe(request.id, &message);
-                            let answer = handler.clone().serve(request.context, message);
+                            let (answer, canceller) = abortable(handler.clone().serve(request.context, message));
+                            cancellers.insert(request.id, canceller);
                             running.push(kv_runtime::scheduled(async move {
                                 let answer = answer.await;
                                 drop(room);
@@ -192,7 +203,10 @@ where
                             }));
                         }
                     }
-                    // A cancellation: see rule 2.
+                    Poll::Ready(Some(Ok(ClientMessage::Cancel { request_id, .. }))) => {
+                        if let Some(handler) = cancellers.get(&request_id) { handler.abort(); }
+                        progressed = true;
+                    }
                     Poll::Ready(Some(Ok(_))) => progressed = true,
                     Poll::Ready(Some(Err(error))) => return Poll::Ready(Err(error)),
                     Poll::Ready(None) => return Poll::Ready(Ok(())),

@@ -26,8 +26,11 @@ use super::{
     sessions::PooledTag, standby,
 };
 use kv_node::{
-    auth::AuthContext, base::read_request::ReadRequest, dispatch::bootstrap::CLIENT_LEVEL,
-    handle::work::misdirected, monitor::inspection::is_diagnostic,
+    auth::AuthContext,
+    base::{presence::Caller, read_request::ReadRequest},
+    dispatch::bootstrap::CLIENT_LEVEL,
+    handle::work::misdirected,
+    monitor::inspection::is_diagnostic,
 };
 
 /// `etcd.max-txn-ops` applies to the comparisons and to each branch, while the native limit counts all three together.
@@ -54,6 +57,8 @@ pub(super) struct Pending {
     pub(super) holds_memory: bool,
     /// What it must wait for before it is dispatched.
     pub(super) admission: Option<Box<Admission>>,
+    /// The client, if it waits apart from the call that dispatches the request.
+    pub(super) caller: Option<Caller>,
 }
 
 /// The waits of a request that has not been admitted yet, in their order. It holds nothing meanwhile but its own bytes.
@@ -86,6 +91,10 @@ fn is_part_of_restore(request: &Request) -> bool {
 }
 
 impl Pending {
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.caller.as_ref().is_some_and(Caller::has_gone)
+    }
+
     pub(super) fn new(
         ctx: &RequestContext,
         auth: Arc<AuthContext>,
@@ -108,6 +117,7 @@ impl Pending {
             prepaid: 0,
             holds_memory: false,
             admission: None,
+            caller: None,
         }
     }
 }

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use futures::future::join_all;
+use kv_node::base::presence::Presence;
 use kv_types::{
     Consistency, Fault, OrderedOperation, Request, Threshold, WriteOperation, WriteRequest,
 };
@@ -91,12 +92,17 @@ impl Service {
     pub(super) fn submit(
         self: &Arc<Self>,
         lane: Lane,
-        pending: Pending,
+        mut pending: Pending,
     ) -> impl Future<Output = Settled> + use<> {
+        let presence = Presence::default();
+        pending.caller = Some(presence.caller());
         let schedule = || drop(kv_runtime::spawn(Arc::clone(self).flush(lane)));
         let response = self.batcher.lanes[lane as usize].push(pending, schedule);
         let node = self.local.node();
-        async move { response.await.unwrap_or_else(|_dropped| Err(Fault::ShuttingDown { node }).into()) }
+        async move {
+            let _presence = presence;
+            response.await.unwrap_or_else(|_dropped| Err(Fault::ShuttingDown { node }).into())
+        }
     }
 
     async fn flush(self: Arc<Self>, lane: Lane) {

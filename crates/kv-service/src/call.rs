@@ -23,6 +23,7 @@ use super::{
 use kv_node::{
     base::{
         account::{Charge, Payer},
+        presence::{Caller, Presence},
         read_request::ReadRequest,
     },
     dispatch::dispatcher::Job,
@@ -108,14 +109,22 @@ impl<'a> Call<'a> {
     async fn retry_until_done(&mut self, deadline: Instant, mut retry_until: Instant) {
         let service = self.service;
         let (mut redirect, mut redirects) = (None, 0);
+        let presence = Presence::default();
         while !self.open.is_empty() {
             if self.open.iter_mut().any(|(_, pending)| !service.try_tag(pending)) {
                 Box::pin(self.retain(async |pending| service.tag(pending, deadline).await)).await;
             }
+            self.drop_abandoned();
             self.pin_history();
             let role = service.dispatcher.consensus.role();
             let scope = service.telemetry.audit.scope();
-            let jobs = self.open.iter().map(|(_, pending)| service.job(pending, scope));
+            let jobs = self.open.iter().map(|(_, pending)| {
+                service.job(
+                    pending,
+                    scope,
+                    pending.caller.clone().unwrap_or_else(|| presence.caller()),
+                )
+            });
             let payers =
                 self.open.iter().map(|(_, it)| Payer { prepaid: it.prepaid, ..it.ctx.payer() });
             let batch = Batch::charged(service.local.node(), payers);
@@ -129,13 +138,25 @@ impl<'a> Call<'a> {
                 }
             }
             let retry = self.settle(&batch, results, retry_until);
+            // They must not make the others wait for their retry.
+            self.drop_abandoned();
             redirect = retry.redirect.filter(|_| redirects < REDIRECTS_MAX);
             redirects = if redirect.is_some() { redirects + 1 } else { 0 };
-            if retry.must_wait && redirect.is_none() {
+            if retry.must_wait && redirect.is_none() && !self.open.is_empty() {
                 drop(batch);
                 retry_until = retry_until.min(Instant::now() + RETRY_TIME_MAX);
                 Box::pin(self.wait_for_leader(role, retry_until)).await;
             }
+        }
+    }
+
+    /// Ends the requests whose caller has gone.
+    fn drop_abandoned(&mut self) {
+        for (index, pending) in
+            Vec::from_iter(self.open.extract_if(.., |(_, it)| it.is_abandoned()))
+        {
+            let error = self.service.disconnected();
+            self.respond(index, pending, (Err(error), Charge::default()), None);
         }
     }
 
@@ -293,7 +314,7 @@ impl Service {
     }
 
     /// Builds one attempt at a request. A write gets its user, and its origin if it will be audited.
-    fn job(&self, pending: &Pending, scope: AuditScope) -> Job {
+    fn job(&self, pending: &Pending, scope: AuditScope, caller: Caller) -> Job {
         match &pending.action {
             // Native clients read the members to wait until a node has caught up.
             Action::Read(ReadRequest::Members) if !pending.ctx.protocol.is_etcd() => {
@@ -328,7 +349,7 @@ impl Service {
                     connection: pending.ctx.conn.client.id,
                 };
                 let claim = takes_turns.then(|| Claim::new(writer, command.len(), *operations));
-                Job::Write { command, return_previous: *return_previous, claim }
+                Job::Write { command, return_previous: *return_previous, claim, caller }
             }
         }
     }

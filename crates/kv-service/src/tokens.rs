@@ -8,7 +8,7 @@ use kv_types::{AccessChange, Redacted, Request, WriteOperation, WriteRequest};
 use tokio::time::Instant;
 
 use super::{Op, Service};
-use kv_node::dispatch::dispatcher::Job;
+use kv_node::{base::presence::Caller, dispatch::dispatcher::Job};
 
 const LOG_TARGET: &str = "kv_server::server::access::token_key";
 
@@ -53,7 +53,8 @@ pub(crate) async fn extend_tokens(service: Arc<Service>) {
             let write = WriteRequest { tag: None, operation: WriteOperation::Access(change) };
             let command = service.auth_of(&ctx).attribute(command::encode(&write));
             // It bypasses the pipeline, because it must not count as a client's request.
-            let job = Job::Write { command, return_previous: false, claim: None };
+            let job =
+                Job::Write { command, return_previous: false, claim: None, caller: Caller::NODE };
             let deadline = Instant::now() + PROPOSAL_TIMEOUT;
             let batch = service.dispatcher.dispatch([job].into_iter(), deadline, None);
             let is_applied = matches!(batch.wait_until(deadline).await.pop(), Some(Some(Ok(_))))

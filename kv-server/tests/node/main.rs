@@ -4,6 +4,7 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers fail their test")]
 
+mod abandoned_writes;
 mod ageing;
 mod bad_connections;
 mod catch_up;

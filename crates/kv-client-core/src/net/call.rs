@@ -33,6 +33,8 @@ pub(crate) enum Done {
         replies: Vec<oneshot::Sender<WireResult>>,
         result: Result<Vec<WireResult>, RpcError>,
     },
+    /// A batch whose callers have all gone.
+    Abandoned(Lane),
     Status {
         reply: Option<oneshot::Sender<NodeInfo>>,
         result: Result<Box<NodeInfo>, RpcError>,
@@ -49,6 +51,7 @@ impl Done {
     pub(crate) const fn has_response(&self) -> bool {
         match self {
             Self::Batch { result, .. } => result.is_ok(),
+            Self::Abandoned(_) => false,
             Self::Status { result, .. } => result.is_ok(),
             Self::Manage { result, .. } => result.is_ok(),
             Self::Ping(result) => result.is_ok(),
@@ -78,9 +81,14 @@ pub(crate) enum Call {
 /// Makes a call.
 pub(crate) async fn perform(client: AnyNode, call: Call) -> Done {
     match call {
-        Call::Batch { lane, timeout, requests, is_resumed, replies } => {
+        Call::Batch { lane, timeout, requests, is_resumed, mut replies } => {
             let call = |context| execute(&client, context, requests, is_resumed);
-            Done::Batch { lane, replies, result: call_within(timeout, call).await }
+            kv_runtime::select! {
+                biased;
+                result = call_within(timeout, call) => Done::Batch { lane, replies, result },
+                // This cancels the call, so that the node drops the writes that it has not proposed.
+                () = abandoned(&mut replies), if lane == Lane::Write => Done::Abandoned(lane),
+            }
         }
         Call::Status { reply, describes } => {
             let status = call_within(CONTROL_TIMEOUT, |context| client.status(context));
@@ -112,6 +120,13 @@ pub(crate) async fn perform(client: AnyNode, call: Call) -> Done {
         Call::Ping => {
             Done::Ping(call_within(CONTROL_TIMEOUT, |context| client.ping(context)).await)
         }
+    }
+}
+
+/// Completes once no caller waits for a response.
+async fn abandoned(replies: &mut [oneshot::Sender<WireResult>]) {
+    for reply in replies {
+        reply.closed().await;
     }
 }
 

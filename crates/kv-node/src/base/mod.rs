@@ -19,5 +19,6 @@ pub mod lifecycle;
 pub mod local;
 pub mod memory;
 pub mod offload;
+pub mod presence;
 pub mod read_request;
 pub(crate) mod sync;

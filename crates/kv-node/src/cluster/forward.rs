@@ -27,7 +27,7 @@ use raft_rpc::{
 use tarpc::client::RpcError;
 use tokio::{
     sync::mpsc,
-    time::{Instant, MissedTickBehavior, interval},
+    time::{Instant, MissedTickBehavior, interval, sleep},
 };
 
 use super::{
@@ -44,6 +44,8 @@ const QUEUE_CALLS: usize = 1_024;
 const IN_FLIGHT_MAX: Threshold = Threshold::new("forwarded calls", 64);
 /// The time that the leader's response may take beyond the caller's deadline.
 const GRACE: Duration = Duration::from_millis(100);
+/// How often a call in flight is checked for callers that have gone.
+const ABANDONMENT_CHECK: Duration = Duration::from_millis(50);
 
 /// A request that only the leader can serve.
 #[derive(Debug)]
@@ -328,7 +330,7 @@ async fn forward_batch(
     let mut longest = Duration::ZERO;
     let mut batch = Vec::with_capacity(jobs.len());
     let mut slots = Vec::with_capacity(jobs.len());
-    for job in jobs {
+    for job in jobs.into_iter().filter(|job| !job.slot.is_abandoned()) {
         let left = job.deadline.saturating_duration_since(now);
         if left.is_zero() {
             job.slot.fill(Err(Fault::Timeout { node: cluster.local.node() }));
@@ -354,11 +356,26 @@ async fn forward_batch(
         return;
     }
     cluster.telemetry.metrics.forwarded.add(batch.len() as u64);
-    let answer = call_within(longest + GRACE, |context| {
+    let call = call_within(longest + GRACE, |context| {
         client.write(context, batch, millis(longest), reports_revision)
-    })
-    .await;
+    });
+    let answer = kv_runtime::select! {
+        biased;
+        answer = call => answer,
+        // This cancels the call, so that the leader drops the writes that it still holds.
+        () = abandoned(&slots) => return,
+    };
     fill(&cluster, peer, slots, answer);
+}
+
+/// Completes once the callers of all `slots` have gone. It polls, since nearly every call ends before the first check.
+async fn abandoned(slots: &[Reply]) {
+    loop {
+        sleep(ABANDONMENT_CHECK).await;
+        if slots.iter().all(Reply::is_abandoned) {
+            return;
+        }
+    }
 }
 
 /// Delivers the result of a call.

@@ -9,7 +9,8 @@
 //! | a read that would wait on a follower that lags | the leader, in one hop |
 //!
 //! Dispatching does not wait. The writes of one connection keep their order while they wait for their turn (see `WriteQueue`),
-//! except for those that are measured first (see `Preflight`). Dropping a [`Batch`] cancels nothing.
+//! except for those that are measured first (see `Preflight`). A write whose [`Caller`] has gone is dropped,
+//! unless it has been proposed.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,6 +27,7 @@ use crate::{
     base::{
         inbox::{Class, Load},
         local::LocalNode,
+        presence::Caller,
         read_request::ReadRequest,
     },
     cluster::{
@@ -55,6 +57,8 @@ pub enum Job {
         return_previous: bool,
         /// Its claim on a share of the log. Without one, it does not wait for its turn.
         claim: Option<Claim>,
+        /// The client that waits for it.
+        caller: Caller,
     },
     /// A read, with the permissions to check again before the response.
     Read(ReadRequest, Arc<AuthContext>),
@@ -101,8 +105,9 @@ impl Dispatcher {
         for (index, job) in jobs.enumerate() {
             let is_local = matches!(job, Job::LocalRead(..));
             match job {
-                Job::Write { command, return_previous, claim } => {
-                    let proposal = Proposal { command, return_previous, waiter: batch.slot(index) };
+                Job::Write { command, return_previous, claim, caller } => {
+                    let waiter = batch.slot(index).of(caller);
+                    let proposal = Proposal { command, return_previous, waiter };
                     writes.push((claim, Write { proposal, deadline, leader }));
                 }
                 Job::Admin(request) => {
@@ -343,7 +348,7 @@ impl Dispatcher {
 
     /// Proposes a command of this node's own. Best effort; the caller retries.
     pub(crate) fn propose_internal(&self, command: Bytes, deadline: Instant) -> Arc<Batch> {
-        let job = Job::Write { command, return_previous: false, claim: None };
+        let job = Job::Write { command, return_previous: false, claim: None, caller: Caller::NODE };
         self.dispatch([job].into_iter(), deadline, None)
     }
 

@@ -205,7 +205,7 @@ impl ConsensusDriver {
             roll_call,
             bootstrap,
             promotions: Promotions::new(),
-            held: HeldWrites::default(),
+            held: HeldWrites::new(Waiter::is_abandoned),
             freshness: Freshness::new(handles.local.heartbeat, handles.local.disk_stall),
             out: Outputs::new(),
             outbox: Outbox::default(),

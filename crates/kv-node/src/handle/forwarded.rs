@@ -44,6 +44,11 @@ pub(crate) struct Reply {
 }
 
 impl Reply {
+    /// Returns whether the caller has gone without a response.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.slot.is_abandoned()
+    }
+
     /// Delivers the response, unless the local apply was faster.
     pub(crate) fn fill(self, answer: Outcome) {
         if let Some(slot) = self.slot.take() {

@@ -30,6 +30,7 @@ use crate::{
     base::{
         account::{Charge, Payer},
         fair_queue::Client,
+        presence::Caller,
         read_request::ReadRequest,
     },
 };
@@ -157,7 +158,7 @@ impl Batch {
 
     /// Returns the slot of request `index`. Must be called at most once per index.
     pub(crate) fn slot(self: &Arc<Self>, index: usize) -> Slot {
-        Slot { batch: Some(Arc::clone(self)), index, turn: None, scans: None }
+        Slot { batch: Some(Arc::clone(self)), index, caller: Caller::NODE, turn: None, scans: None }
     }
 
     /// Waits until all slots are filled or `deadline` passes. Unfilled slots yield `None`.
@@ -233,12 +234,24 @@ fn micros(time: Duration) -> u32 {
 pub struct Slot {
     batch: Option<Arc<Batch>>,
     index: usize,
+    caller: Caller,
     pub(super) turn: Option<Turn>,
     /// The scans of a write, which count against its user until it is applied.
     pub(crate) scans: Option<tokio::sync::OwnedSemaphorePermit>,
 }
 
 impl Slot {
+    /// Ties the slot to the caller that waits for it.
+    pub(crate) fn of(mut self, caller: Caller) -> Self {
+        self.caller = caller;
+        self
+    }
+
+    /// Returns whether the caller has gone, so that its write must not be proposed.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.caller.has_gone()
+    }
+
     /// Charges the response to a write ahead of its delivery, or replaces it with [`Success::Withheld`].
     fn charge(&self, answer: Outcome) -> Outcome {
         match &self.batch {
@@ -277,6 +290,11 @@ pub struct SharedSlot(Arc<Mutex<Option<Slot>>>);
 impl SharedSlot {
     pub(super) fn new(slot: Slot) -> Self {
         Self(Arc::new(Mutex::new(Some(slot))))
+    }
+
+    /// Returns whether the slot is still empty, and its caller has gone.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.0.lock().as_ref().is_some_and(Slot::is_abandoned)
     }
 
     /// Returns the slot, unless it has been taken.
@@ -464,6 +482,11 @@ pub enum Waiter {
 }
 
 impl Waiter {
+    /// Returns whether it is a write whose caller has gone.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        matches!(self, Self::Write(slot) if slot.is_abandoned())
+    }
+
     /// Records that the call has reached a stage.
     pub(crate) fn reached(&self, stage: Stage, now: Instant) {
         match self {

@@ -22,6 +22,7 @@ use crate::{
         account::{Account, Payer},
         inbox::{Class, Load},
         local::LocalNode,
+        presence::Presence,
         read_request::ReadRequest,
     },
     dispatch::dispatcher::{Dispatcher, Job},
@@ -178,11 +179,14 @@ impl ForwardService {
 
 impl Leader for ForwardService {
     async fn write(self, _: Context, batch: Vec<Write>, timeout_ms: u32) -> Vec<Outcome> {
+        // The follower cancels the call once its clients have gone.
+        let follower = Presence::default();
         // They have waited for their turn at the follower.
         let job = |Write { command, return_previous }| Job::Write {
             command,
             return_previous,
             claim: None,
+            caller: follower.caller(),
         };
         self.dispatch(batch.into_iter().map(job), timeout_ms).await
     }

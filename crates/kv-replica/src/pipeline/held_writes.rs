@@ -26,6 +26,8 @@ const BYTES_MAX: usize = 64 << 20;
 /// The methods take `is_reclaiming`, which returns whether a compaction may still free space.
 #[derive(Debug)]
 pub struct HeldWrites<W> {
+    /// Returns whether a write is dropped instead of queued, because its caller has gone.
+    is_abandoned: fn(&W) -> bool,
     batches: VecDeque<Batch<W>>,
     bytes: usize,
     /// The last time that the batches were checked for their deadlines.
@@ -70,11 +72,17 @@ impl<W> Batch<W> {
 
 impl<W> Default for HeldWrites<W> {
     fn default() -> Self {
-        Self { batches: VecDeque::new(), bytes: 0, checked_at: Micros(0) }
+        Self::new(|_waiter| false)
     }
 }
 
 impl<W> HeldWrites<W> {
+    /// Creates an empty queue that drops the writes whose waiter `is_abandoned`.
+    #[must_use]
+    pub const fn new(is_abandoned: fn(&W) -> bool) -> Self {
+        Self { is_abandoned, batches: VecDeque::new(), bytes: 0, checked_at: Micros(0) }
+    }
+
     /// Queues a batch of writes in consensus, or holds them from the first one that has to wait.
     pub fn propose(
         &mut self,
@@ -133,6 +141,7 @@ impl<W> HeldWrites<W> {
         is_reclaiming: &impl Fn() -> bool,
     ) {
         let has_room = self.batches.len() < BATCHES_MAX && self.bytes < BYTES_MAX;
+        batch.proposals.retain(|it| !(self.is_abandoned)(&it.waiter));
         while let Some(next) = batch.proposals.front() {
             let wait =
                 wait_of(consensus, is_reclaiming).filter(|_| has_room && adds_data(&next.command));

@@ -485,6 +485,10 @@ impl Task {
                     }
                 }
             }
+            Done::Abandoned(lane) => {
+                in_flight[lane.number()] -= 1;
+                return Ok(());
+            }
             Done::Status { reply, result: Ok(info) } => {
                 if let Some(directory) = self.directory.upgrade() {
                     directory.learn(&info.status);
