@@ -43,7 +43,7 @@ pub(crate) async fn work(kv: &Client, ttl: Duration, perform: impl AsyncFn(&[u8]
             WatchEvent::Progress { .. } => continue,
         };
         for changed in keys {
-            let name = changed.strip_prefix(b"claims/").unwrap_or(&changed);
+            let name = changed.trim_prefix(b"claims/");
             let Some(job) = kv.get(name).await? else { continue };
             let claim = [b"claims/", name].concat();
             let is_unchanged = key(name).revision(job.mod_revision);

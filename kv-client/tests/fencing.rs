@@ -1,5 +1,7 @@
 //! Fenced deletes and transactions against a real node.
 
+use std::assert_matches;
+
 use kv_client::transaction::{get, key, put};
 use kv_client::{Conditional, Effect, ErrorKind, prefix};
 use kv_testbed::run;
@@ -17,7 +19,7 @@ fn fenced_writes_have_the_results_of_plain_ones() {
 
         for job in ["job/1", "job/2"] {
             let refused = kv.delete(job).if_value("done").fenced_by(&guard).await?;
-            assert!(matches!(refused, Conditional::Refused { .. }));
+            assert_matches!(refused, Conditional::Refused { .. });
             assert_eq!(refused, kv.delete(job).if_value("done").await?);
         }
         let applied = kv.delete("job/2").fenced_by(&guard).if_revision(written).await?;

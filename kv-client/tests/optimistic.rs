@@ -1,5 +1,6 @@
 //! The deadline and the backoff that all optimistic updates share.
 
+use std::assert_matches;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -150,6 +151,6 @@ async fn timeout_covers_every_request_of_a_call() {
         numbers.update("a", |_old| 1),
         numbers.list(),
     );
-    assert!(matches!(results, (Err(_), Err(_), Err(_), Err(_), Err(_))), "{results:?}");
+    assert_matches!(results, (Err(_), Err(_), Err(_), Err(_), Err(_)));
     assert!(started.elapsed().as_secs() <= TIMEOUT.as_secs(), "by the paused clock");
 }

@@ -1,6 +1,6 @@
 //! Scoped clients against real nodes: a scope behaves like a store of its own, and leaves its neighbours alone.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use kv_client::transaction::{count, delete, delete_range, each_of, either, get, key, put, range};
@@ -139,7 +139,7 @@ fn identical_watches_in_different_scopes_are_distinct() {
                 return Err(format!("unexpected {event:?}").into());
             };
             let items: Vec<_> = changes.into_iter().filter_map(|change| change.now).collect();
-            assert!(matches!(&*items, [it] if it.key == "key" && it.value == value), "{items:?}");
+            assert_matches!(&*items, [it] if it.key == "key" && it.value == value);
         }
         Ok(())
     });

@@ -80,7 +80,7 @@ fn report(name: &str, nanos: u128, rows: u64) {
 fn row(rng: &mut SplitMix64) -> ([u8; 16], [u8; 100]) {
     let key = key(rng.below(100_000_000));
     let mut value = [b'v'; 100];
-    for chunk in value.chunks_exact_mut(16) {
+    for chunk in value.as_chunks_mut::<16>().0 {
         let (random, _) = chunk.split_at_mut(8);
         random.copy_from_slice(&rng.next_u64().to_le_bytes());
     }

@@ -6,7 +6,7 @@
 //! `SEED=n` runs only that seed; `SEEDS=n` runs `n` seeds.
 
 use std::{
-    env,
+    assert_matches, env,
     panic::{self, AssertUnwindSafe},
     sync::Arc,
     time::Duration,
@@ -406,7 +406,7 @@ fn heal(cluster: &mut Cluster) {
     assert!(end == Some(&crate::cluster::End::Applied), "a write ended with {end:?}");
     for read in reads {
         let end = cluster.checks.outcomes.get(&read);
-        assert!(matches!(end, Some(crate::cluster::End::Ready(_))), "a read ended with {end:?}");
+        assert_matches!(end, Some(crate::cluster::End::Ready(_)), "a read ended with {end:?}");
     }
     assert!(
         cluster.checks.unfinished() == 0,

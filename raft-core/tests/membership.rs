@@ -1,6 +1,6 @@
 //! Membership change scenarios: joining, voting and leaving, crashes at every step, and rejected changes.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use raft_core::{
@@ -525,7 +525,7 @@ fn read_in_a_joint_membership_needs_both_halves() {
     assert_eq!((end(&cluster, ticket), cluster.leaders()), (None, vec![n(1)]));
     cluster.cut.clear();
     run(&mut cluster, 200);
-    assert!(matches!(end(&cluster, ticket), Some(End::Ready(_))));
+    assert_matches!(end(&cluster, ticket), Some(End::Ready(_)));
 }
 
 /// Three become five become three; the leader crashes after each small step, and comes back.
@@ -618,5 +618,5 @@ fn commit_advances_when_quorum_shrinks() {
     while small_step(&mut cluster) {}
     assert_eq!(end(&cluster, ticket), DONE);
     assert_eq!(end(&cluster, waits), Some(End::Applied));
-    assert!(matches!(end(&cluster, read), Some(End::Ready(_))));
+    assert_matches!(end(&cluster, read), Some(End::Ready(_)));
 }

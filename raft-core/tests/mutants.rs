@@ -47,9 +47,9 @@ fn first_failure(mutant: Option<&str>) -> Option<String> {
         .spawn()
         .expect("the test program starts");
     let lines = BufReader::new(run.stdout.take().expect("stdout is piped")).lines();
-    let failed = lines.map_while(Result::ok).find_map(|line| {
-        line.strip_prefix("test ")?.strip_suffix(" ... FAILED").map(str::to_owned)
-    });
+    let failed = lines
+        .map_while(Result::ok)
+        .find_map(|line| line.strip_circumfix("test ", " ... FAILED").map(str::to_owned));
     // Other tests may still be running, and the mutant may make them hang.
     run.kill().expect("the child can be killed");
     run.wait().expect("the child has exited");

@@ -1,7 +1,7 @@
 //! The rules of the Raft paper (Ongaro and Ousterhout 2014) and of the thesis (Ongaro 2014), one test
 //! each, named by the rule. Sections are of the paper unless the thesis is named.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use raft_core::{
@@ -109,7 +109,7 @@ fn stale_append_is_rejected_with_current_term() {
     send(&mut cluster, 2, 1, 3, append(pos(0, 0), &log_of(&[3]), 1));
     let response = cluster.network.pop_back().unwrap();
     assert_eq!(response.term, Term(4));
-    assert!(matches!(response.msg, Message::AppendReject { .. }), "{response:?}");
+    assert_matches!(response.msg, Message::AppendReject { .. }, "{response:?}");
     assert_eq!(cluster.status(n(1)).last, pos(0, 0));
     assert_eq!(cluster.status(n(1)).leader, None);
 }
@@ -553,11 +553,11 @@ fn leader_without_quorum_steps_down() {
     }
     assert!(cluster.now.since(started) <= 2 * Config::default().election_min, "took too long");
     assert_eq!(cluster.status(n(1)).counters.quorum_lost, 1);
-    assert!(matches!(
+    assert_matches!(
         cluster.checks.outcomes.get(&ticket),
         Some(End::Reply(raft_core::Outcome::Unknown))
-    ));
-    assert!(matches!(cluster.checks.outcomes.get(&read), Some(End::Reply(_))));
+    );
+    assert_matches!(cluster.checks.outcomes.get(&read), Some(End::Reply(_)));
 }
 
 /// §8: a new leader starts by appending a no-op entry.

@@ -1,6 +1,6 @@
 //! When a learner counts as caught up.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use raft_core::{ChangeError, NodeChange, Outcome, Reject};
 
@@ -111,11 +111,8 @@ fn promote_behind_a_queue(begin: u32) -> Option<End> {
 fn learner_may_be_as_slow_as_the_voters_but_must_store_entries() {
     assert_eq!(promote_behind_a_queue(20), DONE);
     let stalled = promote_behind_a_queue(u32::MAX);
-    assert!(
-        matches!(
-            stalled,
-            Some(End::Reply(Outcome::Rejected(Reject::Change(ChangeError::LearnerBehind { .. }))))
-        ),
-        "{stalled:?}"
+    assert_matches!(
+        stalled,
+        Some(End::Reply(Outcome::Rejected(Reject::Change(ChangeError::LearnerBehind { .. }))))
     );
 }

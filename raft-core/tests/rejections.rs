@@ -1,6 +1,6 @@
 //! Requests that are rejected because the node is not the leader or is overloaded.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use bytes::Bytes;
 use raft_core::{Config, Effect, Input, Message, NodeChange, Outcome, Reject};
@@ -46,7 +46,7 @@ fn reads_beyond_limit_are_rejected() {
         }
         cluster.settle();
         for ticket in &reads[..3] {
-            assert!(matches!(end(&cluster, *ticket), Some(End::Ready(_))), "at {node}");
+            assert_matches!(end(&cluster, *ticket), Some(End::Ready(_)), "at {node}");
         }
     }
 }

@@ -1,6 +1,7 @@
 //! A leader whose links, processor or state machine are slow, although it responds.
 
 use std::{
+    assert_matches,
     collections::{BTreeMap, VecDeque},
     time::Duration,
 };
@@ -377,7 +378,7 @@ fn idle_leader_that_applies_ever_later_needs_no_faster_machine() {
     let mut load = Load::start(3);
     load.slow_apply.insert(n(1), 80);
     load.run_comparing(7, &[], false);
-    assert!(matches!(load.cluster.leaders()[..], [leader] if leader != n(1)));
+    assert_matches!(load.cluster.leaders()[..], [leader] if leader != n(1));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Snapshot and compaction scenarios: when a snapshot is sent, what it replaces, crashes at every step, and stale
 //! reports.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use raft_core::{
@@ -267,7 +267,7 @@ fn append_below_base_truncates_nothing() {
         cluster.input(n(2), Input::Message(late));
         let response = cluster.network.pop_back().expect("a response").msg;
         let commit = cluster.status(n(2)).commit;
-        assert!(matches!(response, Message::AppendOk { matched, .. } if matched == commit));
+        assert_matches!(response, Message::AppendOk { matched, .. } if matched == commit);
         assert_eq!((cluster.status(n(2)).base, cluster.status(n(2)).last), before);
     }
 }

@@ -2,6 +2,7 @@
 //! They run on tokio's paused clock, so waiting takes no real time.
 
 use std::{
+    assert_matches,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -150,7 +151,7 @@ fn length_prefix_allocates_no_memory() {
     let before = buffer.capacity();
     let decoded = ServerCodec::<KvRequest, KvResponse>::new(NEWEST_VERSION, CLIENT_FRAME_BYTES)
         .decode(&mut buffer);
-    assert!(matches!(decoded, Ok(None)), "the frame is not complete: {decoded:?}");
+    assert_matches!(decoded, Ok(None), "the frame is not complete: {decoded:?}");
     assert_eq!(buffer.capacity(), before, "memory was allocated before the bytes arrived");
 }
 
@@ -300,7 +301,7 @@ async fn handlers_outlive_deadline_and_shutdown() {
     let late = kv_runtime::spawn(async move { client.execute(context, timed(1)).await });
     assert_eq!(fixture.order.recv().await, Some(1));
     let answer = late.await.expect("no panic");
-    assert!(matches!(answer, Err(tarpc::client::RpcError::DeadlineExceeded)), "{answer:?}");
+    assert_matches!(answer, Err(tarpc::client::RpcError::DeadlineExceeded));
     fixture.stop.send(()).expect("it serves");
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(!fixture.served.is_finished(), "the handler is waited for");
@@ -329,7 +330,7 @@ async fn oversized_request_fails_only_its_call() {
         get.key = Bytes::from(vec![0; LIMIT]);
     }
     let answer = fixture.client.execute(soon(), batch).await;
-    assert!(matches!(answer, Err(tarpc::client::RpcError::Send(_))), "{answer:?}");
+    assert_matches!(answer, Err(tarpc::client::RpcError::Send(_)));
     fixture.client.ping(soon()).await.expect("the connection stays usable");
 }
 

@@ -1,7 +1,7 @@
 //! Interoperability between releases: version negotiation, mismatch errors, and withholding unsupported messages.
 //! Each end emulates a release through its `Hello`.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use raft_core::{Envelope, LogIndex, Message, NodeId, Term, Ticket};
@@ -107,8 +107,9 @@ async fn only_malformed_items_fail_the_handshake() {
     assert_eq!(error.to_string(), "item 16 of the handshake: it is cut off");
     assert_eq!(answer, None, "a malformed hello gets no response");
     let (error, answer) = send_raw(&with(&[16, 0, 1, 0, 1])).await;
-    assert!(
-        matches!(error, HandshakeError::NoCommonVersion(_)),
+    assert_matches!(
+        error,
+        HandshakeError::NoCommonVersion(_),
         "the unknown item is skipped: {error}"
     );
     assert!(answer.is_some(), "the refusal is sent");
@@ -171,7 +172,7 @@ async fn unsupported_message_fails_only_its_call() {
 
     let Err(RpcError::Send(error)) = client.describe(soon()).await else { panic!("it was sent") };
     let error = error.downcast_ref::<FrameError>();
-    assert!(matches!(error, Some(FrameError::TooNew { since: 7, spoken: 6 })), "{error:?}");
+    assert_matches!(error, Some(FrameError::TooNew { since: 7, spoken: 6 }));
     client.ping(soon()).await.expect("the connection stays usable");
 
     let request = Request::Admin(AdminRequest::Members);

@@ -166,11 +166,13 @@ fn as_flag(flag: &Flag, text: String) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn list_of_quoted_strings_may_close_under_its_key() {
         let flags = parse(Path::new("f"), "cipher-suites: [\n  'A',\n  'B'\n]\nlast: 1\n").unwrap();
-        assert!(matches!(&flags.unknown[..], [key] if key.ends_with("last")));
+        assert_matches!(&flags.unknown[..], [key] if key.ends_with("last"));
     }
 }

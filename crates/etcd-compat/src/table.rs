@@ -33,7 +33,7 @@ pub(super) struct Flag {
 impl Flag {
     /// Looks up a flag. Before 3.6, many had the prefix `experimental-`.
     pub(super) fn by_name(name: &str) -> Option<&'static Self> {
-        let name = name.strip_prefix("experimental-").unwrap_or(name);
+        let name = name.trim_prefix("experimental-");
         FLAGS.iter().find(|flag| flag.name == name)
     }
 }

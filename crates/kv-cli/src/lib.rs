@@ -44,7 +44,6 @@ use crate::failure::{Failure, Report};
 use crate::output::{narrate, print_error};
 
 /// Runs the program with the process's own arguments and environment.
-#[must_use]
 pub fn main() -> ExitCode {
     let is_typed = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
     let parse = if is_typed { args::parse_typed } else { args::parse };

@@ -139,7 +139,7 @@ fn parse_time<Tz: TimeZone>(
     } else if let Some(local) = date_and_time(text, now.date_naive()) {
         local
     } else {
-        let age = text.strip_suffix("ago").unwrap_or(text).trim_end();
+        let age = text.trim_suffix("ago").trim_end();
         return Ok(When::Ago(kv_units::duration(age).map_err(|_not_a_duration| EXAMPLES)?));
     };
     check_zone()?;

@@ -134,7 +134,7 @@ impl FromStr for ListenAddress {
             )
         };
         let unix = |path: &str| {
-            let path = path.strip_prefix("//").unwrap_or(path);
+            let path = path.trim_prefix("//");
             (!path.is_empty()).then(|| ListenSocket::Unix(path.into()))
         };
         let (scheme, socket) = match text.split_once(':').ok_or_else(invalid)? {

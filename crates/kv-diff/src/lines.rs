@@ -55,5 +55,5 @@ fn split(value: &[u8]) -> Option<Vec<&[u8]>> {
 }
 
 fn without_newline(line: &[u8]) -> &[u8] {
-    line.strip_suffix(b"\n").unwrap_or(line)
+    line.trim_suffix(b"\n")
 }

@@ -26,7 +26,7 @@ pub fn name(path: &Path) -> String {
 
 /// Strips a leading byte order mark, which some editors write.
 pub fn strip_bom(text: &[u8]) -> &[u8] {
-    text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
+    text.trim_prefix(b"\xef\xbb\xbf")
 }
 
 /// The result of reading a line.

@@ -64,7 +64,7 @@ impl Deletion {
     }
 
     fn new(root: &[u8], key: &str, contents: Contents) -> Self {
-        let root = [root.strip_suffix(b"/").unwrap_or(root), b"/"].concat();
+        let root = [root.trim_suffix(b"/"), b"/"].concat();
         Self { key: [&root, key.as_bytes()].concat(), root, contents }
     }
 

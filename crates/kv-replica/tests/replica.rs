@@ -21,7 +21,7 @@ mod seed;
 mod snapshots;
 mod takeover;
 
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{assert_matches, collections::BTreeMap, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use harness::{Cluster, DIR, config, put, register, tagged};
@@ -289,8 +289,9 @@ fn retry_after_lost_response_applies_once() {
         let answered = cluster.run_until(3_000, |cluster| cluster.responses.contains_key(&token));
         assert!(answered, "seed {seed}: its caller waits forever");
         let response = cluster.responses.remove(&token).unwrap();
-        assert!(
-            matches!(response, Err(WireError::OutcomeUnknown { .. })),
+        assert_matches!(
+            response,
+            Err(WireError::OutcomeUnknown { .. }),
             "seed {seed}: {response:?}"
         );
 
@@ -326,7 +327,7 @@ fn overwritten_entry_is_never_applied() {
     let token = cluster.propose(first, &put("a", "lost"));
     cluster.run(2_000);
     let response = cluster.responses.remove(&token).unwrap();
-    assert!(matches!(response, Err(WireError::OutcomeUnknown { .. })), "{response:?}");
+    assert_matches!(response, Err(WireError::OutcomeUnknown { .. }));
     let second = cluster.await_leader();
     written(cluster.write(second, &put("b", "2")));
     cluster.cut.clear();
@@ -522,14 +523,11 @@ fn partitioned_leader_fails_pending_requests() {
     let (write, read) = (cluster.propose(leader, &put("a", "1")), cluster.request_read(leader));
     cluster.run(1_500);
     let response = cluster.responses.get(&write);
-    assert!(matches!(response, Some(Err(WireError::OutcomeUnknown { .. }))), "{response:?}");
+    assert_matches!(response, Some(Err(WireError::OutcomeUnknown { .. })));
     let response = cluster.responses.get(&read);
-    assert!(matches!(response, Some(Err(WireError::NoLeader { .. }))), "{response:?}");
+    assert_matches!(response, Some(Err(WireError::NoLeader { .. })));
     let response = cluster.write(leader, &put("a", "2"));
-    assert!(
-        matches!(response, Err(WireError::NoLeader { .. })),
-        "no leader is known: {response:?}"
-    );
+    assert_matches!(response, Err(WireError::NoLeader { .. }), "no leader is known: {response:?}");
 }
 
 /// A failed sync is never retried, because the retry could succeed although the data is lost.
@@ -557,7 +555,7 @@ fn failed_sync_halts_replica_and_fails_requests() {
     assert_eq!(cluster.status(1).role, RoleKind::Halted, "shown in status");
     cluster.node(1).vfs.clear_faults();
     let response = cluster.write(1, &put("a", "3"));
-    assert!(matches!(response, Err(WireError::Storage { .. })), "and stays stopped: {response:?}");
+    assert_matches!(response, Err(WireError::Storage { .. }), "and stays stopped: {response:?}");
     cluster.crash(1, CrashPolicy::LOSE_UNSYNCED);
     cluster.start(1).unwrap();
     cluster.await_leader();
@@ -604,17 +602,17 @@ fn rejects_locked_foreign_or_incomplete_directory() {
     cluster.run(200);
     let mine = cluster.node(1).config.clone();
     let vfs = cluster.node(1).vfs.clone();
-    assert!(matches!(refusal(&vfs, &mine), OpenError::InUse { .. }), "in use");
+    assert_matches!(refusal(&vfs, &mine), OpenError::InUse { .. }, "in use");
     let disk = || vfs.fork();
     let error = refusal(&disk(), &config(2, 3));
-    assert!(matches!(error, OpenError::Identity(IdentityError::OtherNode { .. })), "{error}");
+    assert_matches!(error, OpenError::Identity(IdentityError::OtherNode { .. }), "{error}");
     let error = refusal(&disk(), &config(1, 4));
-    assert!(matches!(error, OpenError::Identity(IdentityError::OtherCluster { .. })), "{error}");
+    assert_matches!(error, OpenError::Identity(IdentityError::OtherCluster { .. }), "{error}");
 
     let lost = disk();
     lost.unlink(Path::new("/data/IDENTITY")).unwrap();
     let error = refusal(&lost, &mine);
-    assert!(matches!(error, OpenError::Identity(IdentityError::Missing { .. })), "{error}");
+    assert_matches!(error, OpenError::Identity(IdentityError::Missing { .. }), "{error}");
 
     let lost = disk();
     for file in lost.files() {
@@ -623,7 +621,7 @@ fn rejects_locked_foreign_or_incomplete_directory() {
         }
     }
     let error = refusal(&lost, &mine);
-    assert!(matches!(error, OpenError::Identity(IdentityError::LogLost { .. })), "{error}");
+    assert_matches!(error, OpenError::Identity(IdentityError::LogLost { .. }), "{error}");
 
     let mixed = disk();
     for file in mixed.files().into_iter().filter(|file| file.starts_with("/data/raft-log")) {
@@ -633,8 +631,9 @@ fn rejects_locked_foreign_or_incomplete_directory() {
         }
     }
     let error = refusal(&mixed, &mine);
-    assert!(
-        matches!(error, OpenError::Storage(lsm_store::Error::WrongStore { .. })),
+    assert_matches!(
+        error,
+        OpenError::Storage(lsm_store::Error::WrongStore { .. }),
         "another node's log: {error}"
     );
 }
@@ -657,8 +656,9 @@ fn rejects_log_behind_engine() {
         }
     }
     let error = refusal(&vfs, &mine);
-    assert!(
-        matches!(error, OpenError::Consensus(raft_core::StartError::AppliedBeyondLog { .. })),
+    assert_matches!(
+        error,
+        OpenError::Consensus(raft_core::StartError::AppliedBeyondLog { .. }),
         "{error}"
     );
 }

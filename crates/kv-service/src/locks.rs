@@ -53,7 +53,7 @@ impl LockConflicts {
         drop(kv_runtime::spawn_blocking(move || {
             if let Ok(Some(_key)) = Reads(&state).lock_key_in(&other_lock_queue(&queue)) {
                 *warned_at = Some(Instant::now());
-                let name = queue.strip_prefix(NATIVE_LOCKS.as_bytes()).unwrap_or(&queue);
+                let name = queue.trim_prefix(NATIVE_LOCKS.as_bytes());
                 let lock = log_keys.then(|| name.escape_ascii().to_string());
                 tracing::warn!(target: LOG_TARGET, lock, "a name is in use as a native lock and as an etcd lock, which do not exclude each other: use `kvctl lock --etcd` or `Client::etcd_lock`");
             }

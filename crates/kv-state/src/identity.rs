@@ -351,7 +351,7 @@ pub fn boot_seed(seed: u64, node_id: NodeId, purpose: &str) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use std::{assert_matches, collections::BTreeMap};
 
     use lsm_store::vfs::{CrashPolicy, MemVfs};
     use raft_core::NodeInfo;
@@ -433,11 +433,9 @@ mod tests {
         let newer = String::from_utf8(text.clone()).unwrap().replacen("version 1", "version 3", 1);
         vfs.replace(Path::new(FILE), newer.as_bytes()).unwrap();
         let error = claim(&vfs, 5, 3, 7).unwrap_err();
-        assert!(
-            matches!(
-                error,
-                IdentityError::File(SmallFileError::UnknownVersion { found: 3, supported: 2, .. })
-            ),
+        assert_matches!(
+            error,
+            IdentityError::File(SmallFileError::UnknownVersion { found: 3, supported: 2, .. }),
             "{error}"
         );
         for bit in 0..text.len() * 8 {

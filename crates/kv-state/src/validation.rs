@@ -276,6 +276,8 @@ fn too_large(node: u64, what: &str, size: usize, limit: usize, setting: &str) ->
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use bytes::Bytes;
     use kv_types::{
         Consistency, Nested, OrderedOperation, OrderedTransaction, Projection, SessionTag,
@@ -389,7 +391,7 @@ mod tests {
             Request::Range(range),
         ] {
             let error = limits.check(1, &request).unwrap_err();
-            assert!(matches!(error, kv_types::WireError::BadInput { .. }), "{request:?}: {error}");
+            assert_matches!(error, kv_types::WireError::BadInput { .. }, "{request:?}: {error}");
         }
         assert_eq!(limits.check(1, &tagged(1, 1, 1, delete())), Ok(()), "a sensible one");
     }

@@ -232,6 +232,8 @@ fn no_space(node: u64, free: u64, needed: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::OLDEST_VERSION;
 
@@ -245,7 +247,7 @@ mod tests {
     #[test]
     fn every_error_translates_to_the_oldest_version() {
         let all: Vec<WireError> = (0..=u8::MAX).map_while(error).collect();
-        assert!(matches!(all.last(), Some(WireError::LoginRefused { .. })), "{all:?}");
+        assert_matches!(all.last(), Some(WireError::LoginRefused { .. }), "{all:?}");
         for error in all {
             let translated = error.clone().for_version(OLDEST_VERSION);
             assert!(translated.since() <= OLDEST_VERSION, "{error:?} becomes {translated:?}");
@@ -268,6 +270,6 @@ mod tests {
         let translated = unsupported.for_version(6);
         let text = "node 1 is too old: install release 0.2.0 or newer on it";
         assert_eq!(translated.to_string(), text);
-        assert!(matches!(translated, WireError::ChangeRefused { node: 2, retry_after_ms: 0, .. }));
+        assert_matches!(translated, WireError::ChangeRefused { node: 2, retry_after_ms: 0, .. });
     }
 }

@@ -74,7 +74,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 /// # Errors
 /// The same as [`duration`].
 pub fn go_duration(text: &str) -> Result<Duration, String> {
-    match text.strip_prefix('+').unwrap_or(text) {
+    match text.trim_prefix('+') {
         "0" => Ok(Duration::ZERO),
         unsigned => duration(unsigned),
     }

@@ -84,7 +84,7 @@ fn tcp(text: &str, default_port: u16) -> Result<Endpoint, String> {
     let has_default_port = port.is_none();
     let port = port.map_or(Some(default_port), parse_port);
     let port = port.ok_or("the port must be between 1 and 65535")?;
-    let unbracketed = host.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(host);
+    let unbracketed = host.strip_circumfix('[', ']').unwrap_or(host);
     let address = if is_ipv6(unbracketed) {
         format!("[{unbracketed}]:{port}")
     } else if host.is_empty() || has_default_port && host.bytes().all(|it| it.is_ascii_digit()) {

@@ -32,7 +32,7 @@ pub fn size(text: &str) -> Result<u64, String> {
 
 fn bytes_per(unit: &str) -> Option<u64> {
     let unit = unit.to_ascii_lowercase();
-    let prefix = unit.strip_suffix('b').unwrap_or(&unit);
+    let prefix = unit.trim_suffix('b');
     if prefix.is_empty() {
         return Some(1);
     }

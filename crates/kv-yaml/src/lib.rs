@@ -80,6 +80,8 @@ fn parse(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -90,7 +92,7 @@ mod tests {
             indent_closing_brackets(&text),
             text.replace("\n]", "\n ]").replace("'\n  }", "'\n   }")
         );
-        assert!(matches!(indent_closing_brackets(script), Cow::Borrowed(_)));
+        assert_matches!(indent_closing_brackets(script), Cow::Borrowed(_));
     }
 
     #[test]

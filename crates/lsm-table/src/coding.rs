@@ -192,7 +192,7 @@ impl<'a> Reader<'a> {
         if let Some(chunk) = self.rest.first_chunk::<8>() {
             let word = u64::from_le_bytes(*chunk);
             let ends = !word & 0x8080_8080_8080_8080;
-            let last = ends & ends.wrapping_neg();
+            let last = ends.isolate_lowest_one();
             let len = usize::try_from(last.trailing_zeros() / 8 + 1).unwrap_or(usize::MAX);
             // The payload bits below the terminating bit. Unused if the varint is longer than eight bytes.
             let groups = word & last.wrapping_sub(1) & 0x7F7F_7F7F_7F7F_7F7F;

@@ -193,6 +193,8 @@ fn later(one: Ballot, other: Ballot) -> Ballot {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use lsm_store::vfs::{CrashPolicy, MemVfs};
 
     use super::*;
@@ -246,7 +248,7 @@ mod tests {
                     let written = file.write(ballot(3, 0)).is_ok();
                     vfs.crash(policy, seed);
                     let after = found(&vfs);
-                    let known = [Some(ballot(3, 0)), Some(ballot(2, 3)).filter(|_| !written)];
+                    let known = [Some(ballot(3, 0)), (!written).then(|| ballot(2, 3))];
                     assert!(known.contains(&after), "{policy:?}, call {call}: {after:?}");
                 }
             }
@@ -274,7 +276,7 @@ mod tests {
             vfs.flip(Path::new(PATH), at as u64, 1).unwrap();
         }
         let error = read(&vfs, Path::new(LOG), 7).unwrap_err();
-        assert!(matches!(error, Error::Corruption { .. }), "both copies are damaged: {error}");
+        assert_matches!(error, Error::Corruption { .. }, "both copies are damaged: {error}");
         assert!(read(&vfs, Path::new(LOG), 8).is_err(), "another log's");
     }
 

@@ -1,6 +1,6 @@
 //! Tests for logs that mix format versions or were partly written by a newer release.
 
-use std::{path::Path, sync::Arc};
+use std::{assert_matches, path::Path, sync::Arc};
 
 use lsm_store::{
     Error,
@@ -48,7 +48,7 @@ fn salvage_rejects_newer_records() {
         assert!(newest.is_newer(), "not damaged: {newest}");
         vfs.flip(Path::new("/node/log/0000000000000001.wal"), 2000, 1).unwrap();
         let error = try_open(&vfs, None).unwrap_err();
-        assert!(matches!(error, Error::Corruption { .. }), "damage comes first: {error}");
+        assert_matches!(error, Error::Corruption { .. }, "damage comes first: {error}");
         let error = salvage(&vfs).unwrap_err();
         assert!(error.is_newer(), "{error}");
     }

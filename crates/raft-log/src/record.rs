@@ -348,7 +348,7 @@ fn get_u64(input: &mut Bytes, field: &'static str) -> Result<u64, RecordError> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use std::{assert_matches, collections::BTreeMap};
 
     use raft_core::{Body, Membership, NodeInfo};
 
@@ -470,13 +470,13 @@ mod tests {
         for error in of_units.into_iter().chain([decode_head(longer.into()).unwrap_err()]) {
             assert!(error.is_newer(), "{error}");
             let error = error.at(Path::new("1.wal"), 300);
-            assert!(matches!(error, Error::UnknownFeature { offset: 300, .. }), "{error}");
+            assert_matches!(error, Error::UnknownFeature { offset: 300, .. }, "{error}");
         }
         let cut = write[..write.len() - 1].to_vec();
         for bytes in [cut, vec![0, 0], with(kind, 0)] {
             let error = decode_unit(Bytes::from(bytes)).unwrap_err();
             assert!(!error.is_newer(), "{error}");
-            assert!(matches!(error.at(Path::new("1.wal"), 0), Error::Corruption { .. }), "{error}");
+            assert_matches!(error.at(Path::new("1.wal"), 0), Error::Corruption { .. }, "{error}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Tests for disks that reject writes to preallocated space, as copy-on-write file systems can.
 
-use std::sync::Arc;
+use std::{assert_matches, sync::Arc};
 
 use lsm_store::vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, MemVfs, OpSet};
 use raft_core::{Ballot, LogIndex, PersistSeq, Term, WriteOp};
@@ -66,7 +66,7 @@ fn disk_may_fill_at_any_step_of_a_new_segment() {
         // Several units at once, so that some are still buffered when their segment ends.
         for first in (1..=UNITS).step_by(9) {
             let done = writer.handle((first..first + 9).map(unit).collect());
-            assert!(matches!(done, LogDone::Persisted { .. }), "step {step}: {done:?}");
+            assert_matches!(done, LogDone::Persisted { .. }, "step {step}: {done:?}");
         }
         let was_full = vfs.calls() > full_from;
         vfs.clear_faults();

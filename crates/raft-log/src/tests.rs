@@ -1,6 +1,7 @@
 //! Tests of the log on a simulated disk: durable units survive, and inconsistent records are rejected.
 
 use std::{
+    assert_matches,
     collections::BTreeMap,
     path::{Path, PathBuf},
     sync::Arc,
@@ -346,7 +347,7 @@ fn failed_sync_is_fatal() {
     };
     // Units that were already in flight must also fail, with an error rather than a panic.
     let (done, _) = write_some(&mut writer, &mut model, &mut seq, &mut rng);
-    assert!(matches!(done, LogDone::Failed { .. }), "written after a failed sync: {done:?}");
+    assert_matches!(done, LogDone::Failed { .. }, "written after a failed sync: {done:?}");
     drop(writer);
     vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);
     let OpenedLog { mut state, reader, .. } = reopen(&vfs);
@@ -416,8 +417,9 @@ fn durability_mark_exposes_damaged_tail() {
     let bytes = vfs.content(segment).unwrap();
     let at = bytes.windows(8).rposition(|w| w == 10_u64.to_le_bytes()).unwrap() as u64;
     vfs.flip(segment, at, 1).unwrap();
-    assert!(
-        matches!(try_open(&vfs, Some(membership())), Err(Error::Corruption { .. })),
+    assert_matches!(
+        try_open(&vfs, Some(membership())),
+        Err(Error::Corruption { .. }),
         "damage below the durability mark was mistaken for a torn tail"
     );
 }
@@ -461,8 +463,9 @@ fn inconsistent_and_newer_records_are_rejected() {
     let error = write(good, Some(other_head)).unwrap_err();
     assert!(error.to_string().contains("the head says"), "{error}");
     let error = write(newer, None).unwrap_err();
-    assert!(
-        matches!(error, Error::UnknownVersion { found: 3, supported: 2, .. }),
+    assert_matches!(
+        error,
+        Error::UnknownVersion { found: 3, supported: 2, .. },
         "the next version is refused by name: {error}"
     );
 }

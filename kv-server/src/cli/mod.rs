@@ -39,7 +39,6 @@ use std::{io, process::ExitCode};
 /// Runs the program with the arguments and environment of the process.
 ///
 /// Call it at most once per process: it installs a logger, a panic hook and signal handlers.
-#[must_use]
 pub fn main() -> ExitCode {
     // clap cannot parse Go's flag syntax.
     if let Some(arguments) = etcd::arguments() {

@@ -1,6 +1,6 @@
 //! Client requests: reads and writes on any node, limits, overload, quorum loss and restarts.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use crate::native::{Native, STALE, get, put, revision, value};
 use bytes::Bytes;
@@ -181,7 +181,7 @@ fn full_queue_rejects_writes_as_overloaded() {
         // An internal proposal may occupy one slot.
         assert!([(4, 6), (3, 7)].contains(&(taken.len(), refused.len())), "{refused:?}");
         for response in refused {
-            assert!(matches!(response, Err(WireError::Overloaded { node: 1, .. })), "{response:?}");
+            assert_matches!(response, Err(WireError::Overloaded { node: 1, .. }));
         }
         client.one(put("later", "x")).await.expect("the queue has capacity again");
     });

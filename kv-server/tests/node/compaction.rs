@@ -1,6 +1,6 @@
 //! Watches and header revisions across compactions, restarts and lagging nodes, over both protocols.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, future::join_all};
@@ -283,10 +283,7 @@ fn idle_native_watch_keeps_its_history_between_two_polls() {
         kv.put("quiet", "").await.unwrap();
         kv.compact(overflow_cache(&kv).await).await.unwrap();
         let response = node.one(poll).await;
-        assert!(
-            matches!(&response, Ok(Response::Changes { changes, .. }) if changes.len() == 1),
-            "{response:?}"
-        );
+        assert_matches!(&response, Ok(Response::Changes { changes, .. }) if changes.len() == 1);
     });
 }
 
@@ -451,7 +448,7 @@ fn watches_that_resume_at_a_lagging_follower_survive_a_compaction() {
         kv.compact(kv.delete(prefix("bulk/")).await.unwrap().revision).await.unwrap();
         drop(stall);
         let (native, etcd) = resumed.await;
-        assert!(matches!(&native, Ok(Response::Changes { changes, .. }) if changes[0].revision == written), "{native:?}");
+        assert_matches!(&native, Ok(Response::Changes { changes, .. }) if changes[0].revision == written);
         assert_eq!(revisions(&etcd), [written.cast_signed()]);
     });
 }

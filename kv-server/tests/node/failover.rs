@@ -1,6 +1,6 @@
 //! Clients and followers while the leader is killed or frozen.
 
-use std::{cell::Cell, time::Duration};
+use std::{assert_matches, cell::Cell, time::Duration};
 
 use futures::future::join_all;
 use kv_client::Consistency;
@@ -73,7 +73,7 @@ fn write_forwarded_to_frozen_leader_returns_after_failover() {
         follower.one(put("handed", "on")).await.unwrap();
         let frozen = cluster.process(old).pause(None);
         let responses = timeout(TIMEOUT, follower.batch(vec![put("waiting", "")], 10 * TIMEOUT)).await.unwrap();
-        assert!(matches!(responses[..], [Err(WireError::OutcomeUnknown { node, .. })] if node == through), "{responses:?}");
+        assert_matches!(responses[..], [Err(WireError::OutcomeUnknown { node, .. })] if node == through, "{responses:?}");
         drop(frozen);
         cluster.converged().await;
     });

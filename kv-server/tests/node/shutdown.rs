@@ -1,6 +1,6 @@
 //! Node shutdown after a failed sync and under load.
 
-use std::{cell::Cell, time::Duration};
+use std::{assert_matches, cell::Cell, time::Duration};
 
 use futures::{future::join_all, poll};
 use kv_server::{ServerFailure, replica::ReplicaFailure};
@@ -40,15 +40,12 @@ fn failed_sync_stops_node_without_acknowledging() {
             path_contains: String::new(),
         });
         let response = client.one(put("key-02", "content 02")).await;
-        assert!(
-            matches!(response, Err(WireError::OutcomeUnknown { .. } | WireError::Storage { .. })),
-            "{response:?}"
+        assert_matches!(
+            response,
+            Err(WireError::OutcomeUnknown { .. } | WireError::Storage { .. })
         );
         let failure = cluster.exit(1).await.expect_err("it failed");
-        assert!(
-            matches!(failure, ServerFailure::Replica(ReplicaFailure::Log { .. })),
-            "{failure:?}"
-        );
+        assert_matches!(failure, ServerFailure::Replica(ReplicaFailure::Log { .. }));
         assert!(failure.to_string().contains("sync"), "it says what failed: {failure}");
     });
 }

@@ -1,6 +1,6 @@
 //! Planned switches between two sites.
 
-use std::{future::ready, time::Duration};
+use std::{assert_matches, future::ready, time::Duration};
 
 use futures::{StreamExt as _, stream};
 use kv_client::{Client, ErrorKind, WatchEvent};
@@ -45,10 +45,7 @@ fn requests_leases_and_watches_continue_there_and_back() {
                 assert!(site.contains(&cluster.leader().await));
                 let written = kv.put("primary", "").lease(&lease).await.unwrap();
                 let event = watch.next().await.unwrap().unwrap();
-                assert!(
-                    matches!(event, WatchEvent::Changes { revision, .. } if revision == written.revision),
-                    "{event:?}"
-                );
+                assert_matches!(event, WatchEvent::Changes { revision, .. } if revision == written.revision);
             }
         };
         secured.while_busy(switches).await;
@@ -89,7 +86,7 @@ fn concurrent_switches_yield_one_of_the_requested_sets() {
         let members = kv.cluster();
         let (one, other) = tokio::join!(members.switch(&SECOND), members.switch(&[2, 3, 4]));
         assert!(one.is_ok() || other.is_ok(), "{one:?}");
-        assert!(matches!(*voters(&kv).await, [4, 5, 6] | [2, 3, 4]));
+        assert_matches!(*voters(&kv).await, [4, 5, 6] | [2, 3, 4]);
     });
 }
 

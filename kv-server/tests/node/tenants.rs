@@ -1,6 +1,6 @@
 //! A limit stops only the excess: not its user's heartbeats, unlocks and watches, and no other user.
 
-use std::{cell::Cell, time::Duration};
+use std::{assert_matches, cell::Cell, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, future::join_all, stream};
@@ -236,7 +236,7 @@ fn giving_back_works_when_every_write_is_refused() {
             // These give nothing back.
             for op in [Op::Revoke(lease), Op::Delete("app/plain")] {
                 secured.cluster.converged().await;
-                assert!(matches!(session.run(op).await, Err(Rejection::Limited(_))), "{op:?}");
+                assert_matches!(session.run(op).await, Err(Rejection::Limited(_)), "{op:?}");
             }
         }
         log_out(&console).await;

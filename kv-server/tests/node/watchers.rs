@@ -1,5 +1,7 @@
 //! Watchers are notified of every change, however their polls and the writes interleave.
 
+use std::assert_matches;
+
 use futures::{StreamExt as _, future::join_all, poll, stream::FuturesUnordered};
 use kv_client::prefix;
 use kv_testbed::{Setup, TIMEOUT};
@@ -27,7 +29,7 @@ fn one_client_has_more_watches_than_request_slots() {
         let last = async {
             kv.put("0/", "").await.unwrap();
             let response = watch(0).await.unwrap();
-            assert!(matches!(response, Response::Changes { changes, .. } if changes.len() == 1));
+            assert_matches!(response, Response::Changes { changes, .. } if changes.len() == 1);
         };
         kv_runtime::select! {
             biased;
@@ -62,7 +64,7 @@ fn waiting_watches_take_no_request_slots_and_keep_their_own_deadlines() {
         }
         client.one(put("seen", "again")).await.unwrap();
         for got in waiting.await.into_iter().map(Option::unwrap) {
-            assert!(matches!(&*got, [Ok(Response::Changes { changes, .. })] if changes.len() == 1));
+            assert_matches!(&*got, [Ok(Response::Changes { changes, .. })] if changes.len() == 1);
         }
     });
 }

@@ -184,7 +184,7 @@ fn guarded(work: impl FnOnce()) {
 
 fn write(store: &Store, claims: &Claims, writer: u64, seed: u64) {
     let mut rng = SplitMix64::new(seed ^ writer);
-    for n in count(store, writer) + 1.. {
+    for n in count(store, writer) + 1..u64::MAX {
         claims.set(writer, Claim::Issued, n);
         let mut write = WriteBatch::new();
         for (key, value) in batch(writer, n) {

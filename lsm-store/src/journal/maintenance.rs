@@ -15,6 +15,7 @@
 //! The `tasks` lock is held only briefly, never across I/O.
 
 use std::collections::VecDeque;
+use std::mem::DropGuard;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
@@ -149,9 +150,15 @@ impl Maintenance {
         let maintenance = Arc::clone(self);
         let thread = std::thread::Builder::new().name("lsm-log".to_owned());
         let thread = thread.spawn(move || {
-            let guard = PoisonOnPanic(&maintenance);
+            // A panic means a broken invariant: stop all writes, and wake the threads that wait for this one.
+            let guard = DropGuard::new(&maintenance, |it| {
+                let reason =
+                    || "the log's helper thread panicked: an invariant is broken".to_owned();
+                it.poison.get_or_init(reason);
+                it.end();
+            });
             maintenance.run();
-            drop(guard);
+            DropGuard::dismiss(guard);
         });
         thread.map_err(|source| Error::io("start a thread for", &self.dir, source))
     }
@@ -296,18 +303,5 @@ impl Tasks {
             return Some(Task::Prepare(plan));
         }
         self.remove.pop_front().map(Task::Remove)
-    }
-}
-
-/// Poisons the journal and wakes any waiters if the helper panics, since a panic means a broken invariant.
-struct PoisonOnPanic<'a>(&'a Maintenance);
-
-impl Drop for PoisonOnPanic<'_> {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            let reason = || "the log's helper thread panicked: an invariant is broken".to_owned();
-            self.0.poison.get_or_init(reason);
-            self.0.end();
-        }
     }
 }

@@ -99,7 +99,7 @@ fn corruption_is_detected_once_successor_promises() {
 fn link_record_rejects_different_predecessor() {
     // Two histories with a common start, whose first segments have the same epoch and length. The first records of the
     // second segment promise nothing, so only the link record's checksum distinguishes them.
-    let [one, other] = [b'a', b'b'].map(|byte| {
+    let [one, other] = b"ab".map(|byte| {
         let vfs = MemVfs::new(1);
         let (mut journal, _) = open(&vfs, options(4096)).expect("a new journal");
         let mut n = 0;

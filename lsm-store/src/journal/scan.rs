@@ -207,11 +207,11 @@ impl Scanner {
             self.file.read_exact_at(&mut chunk, at).context("read", &self.path)?;
             if let Some(last) = chunk.iter().rposition(|byte| *byte != 0) {
                 used_to = at + last as u64 + 1;
-                for (index, word) in chunk.chunks_exact(8).enumerate() {
+                for (index, word) in chunk.as_chunks().0.iter().enumerate() {
                     let offset = at + index as u64 * ALIGNMENT_BYTES;
                     // The first word holds length, kind, flags and tag, which make a cheap filter before the full
                     // check.
-                    let &[_, _, _, _, kind, _, low, high] = word else { continue };
+                    let &[_, _, _, _, kind, _, low, high] = word;
                     if kind == kind::INVALID
                         || offset == self.offset
                         || u16::from_le_bytes([low, high]) != fold16(self.epoch ^ offset)

@@ -260,6 +260,8 @@ pub(crate) fn version_of(vfs: &dyn Vfs, path: &Path) -> Result<Option<Formats>> 
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn sample() -> SegmentHeader {
@@ -299,23 +301,19 @@ mod tests {
 
     #[test]
     fn wrong_version_store_or_number_is_rejected() {
-        assert!(
-            matches!(
-                decode(&changed(8, 4)),
-                Err(Error::UnknownVersion { found: 4, supported: 3, .. })
-            ),
+        assert_matches!(
+            decode(&changed(8, 4)),
+            Err(Error::UnknownVersion { found: 4, supported: 3, .. }),
             "the next version"
         );
         let other = SegmentHeader { store_id: 1, ..sample() };
-        assert!(
-            matches!(decode(&other.encode()), Err(Error::WrongStore { found: 1, .. })),
+        assert_matches!(
+            decode(&other.encode()),
+            Err(Error::WrongStore { found: 1, .. }),
             "another store"
         );
         let other = SegmentHeader { number: 4, ..sample() };
-        assert!(
-            matches!(decode(&other.encode()), Err(Error::Corruption { .. })),
-            "another segment"
-        );
+        assert_matches!(decode(&other.encode()), Err(Error::Corruption { .. }), "another segment");
     }
 
     /// Returns a header with one byte changed and the checksum recomputed.
@@ -337,7 +335,7 @@ mod tests {
         }
         for (at, byte) in [(40, 0), (48, 3), (96, 2)] {
             let error = decode(&changed(at, byte)).expect_err("invalid");
-            assert!(matches!(error, Error::Corruption { .. }), "byte {at}: {error}");
+            assert_matches!(error, Error::Corruption { .. }, "byte {at}: {error}");
         }
     }
 
@@ -347,7 +345,7 @@ mod tests {
         let other = SegmentHeader { epoch: 0x78, ..sample() };
         bytes.truncate(COPY_BYTES);
         bytes.extend_from_slice(&other.encode()[..COPY_BYTES]);
-        assert!(matches!(decode(&bytes), Err(Error::Corruption { offset: 128, .. })));
+        assert_matches!(decode(&bytes), Err(Error::Corruption { offset: 128, .. }));
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Tests of failed segment creation, concurrent syncs and zero-filling.
 
+use std::assert_matches;
+
 use lsm_table::error::Error;
 use lsm_table::vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, MemVfs, OpSet};
 
@@ -66,10 +68,10 @@ fn concurrent_sync_promises_its_range_and_poisons_on_failure() {
         kind: FaultKind::Io,
         path_contains: String::new(),
     });
-    assert!(matches!(pending.run(), Err(Error::Io { op: "sync", .. })), "injected");
+    assert_matches!(pending.run(), Err(Error::Io { op: "sync", .. }), "injected");
     vfs.clear_faults();
-    assert!(matches!(pending.run(), Err(Error::Poisoned { .. })), "a failed sync is not retried");
-    assert!(matches!(append(&mut journal, 5), Err(Error::Poisoned { .. })), "appends fail too");
+    assert_matches!(pending.run(), Err(Error::Poisoned { .. }), "a failed sync is not retried");
+    assert_matches!(append(&mut journal, 5), Err(Error::Poisoned { .. }), "appends fail too");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Tests of the journal under crashes, I/O errors and corruption.
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -128,7 +129,7 @@ fn reader_rejects_unwritten_and_removed_records() {
     let (mut journal, _) = open(&vfs, options(4096)).expect("a new journal");
     let first = append(&mut journal, 1).expect("appended");
     let reader = journal.reader();
-    assert!(matches!(reader.read(first), Err(Error::InvalidArgument(_))), "only in the buffer");
+    assert_matches!(reader.read(first), Err(Error::InvalidArgument(_)), "only in the buffer");
     journal.sync().expect("synced");
     assert!(reader.read(first).is_ok(), "now it is there");
     for n in 2..60 {
@@ -141,7 +142,7 @@ fn reader_rejects_unwritten_and_removed_records() {
         newest - 1,
         "all but the newest"
     );
-    assert!(matches!(reader.read(first), Err(Error::InvalidArgument(_))), "removed");
+    assert_matches!(reader.read(first), Err(Error::InvalidArgument(_)), "removed");
     drop(journal);
     let (_, records) = reopen(&vfs).expect("the rest is a journal of its own");
     assert_eq!(records[0].1.kind, kind::HEAD, "it begins with a head");
@@ -154,12 +155,12 @@ fn invalid_size_or_kind_is_rejected() {
     let limits = JournalOptions { max_record_bytes: 100, ..options(4096) };
     let (mut journal, _) = open(&vfs, limits).expect("a new journal");
     let big = journal.append(ENTRY, 1, &[&[0; 60], &[0; 41]], &mut |_| {});
-    assert!(matches!(big, Err(Error::TooLarge { size: 101, limit: 100, .. })), "{big:?}");
-    assert!(matches!(
+    assert_matches!(big, Err(Error::TooLarge { size: 101, limit: 100, .. }));
+    assert_matches!(
         journal.append(kind::HEAD, 1, &[], &mut |_| {}),
         Err(Error::InvalidArgument(_))
-    ));
-    assert!(matches!(journal.append(0, 1, &[], &mut |_| {}), Err(Error::InvalidArgument(_))));
+    );
+    assert_matches!(journal.append(0, 1, &[], &mut |_| {}), Err(Error::InvalidArgument(_)));
     journal.append(ENTRY, 1, &[&[0; 100]], &mut |_| {}).expect("still usable");
     assert!(
         open(&vfs, JournalOptions { segment_bytes: 100, ..options(4096) }).is_err(),
@@ -175,7 +176,7 @@ fn new_segment_never_replaces_existing_file() {
         .expect("a foreign file")
         .write_all_at(b"precious", 0)
         .expect("written");
-    assert!(matches!(append(&mut journal, 1), Err(Error::Corruption { .. })), "the name is taken");
+    assert_matches!(append(&mut journal, 1), Err(Error::Corruption { .. }), "the name is taken");
     assert_eq!(vfs.content(&segment_path(1)).expect("there"), b"precious");
 }
 
@@ -246,10 +247,10 @@ fn records_recovered_after_failed_sync_survive_crash() {
         kind: FaultKind::Io,
         path_contains: String::new(),
     });
-    assert!(matches!(journal.sync(), Err(Error::Io { op: "sync", .. })), "injected");
+    assert_matches!(journal.sync(), Err(Error::Io { op: "sync", .. }), "injected");
     vfs.clear_faults();
-    assert!(matches!(journal.sync(), Err(Error::Poisoned { .. })), "a failed sync is not retried");
-    assert!(matches!(append(&mut journal, 3), Err(Error::Poisoned { .. })), "appends fail too");
+    assert_matches!(journal.sync(), Err(Error::Poisoned { .. }), "a failed sync is not retried");
+    assert_matches!(append(&mut journal, 3), Err(Error::Poisoned { .. }), "appends fail too");
     // After a process restart, record 2 is still in the page cache although it is not on disk.
     vfs.kill();
     let (_, records) = reopen(&vfs).expect("intact");
@@ -504,11 +505,11 @@ fn missing_swapped_or_foreign_segment_is_rejected() {
     let [one, two] = [1, 2].map(|n| swapped.content(&segment_path(n)).expect("there"));
     swapped.replace(&segment_path(1), &two).expect("swapped");
     swapped.replace(&segment_path(2), &one).expect("swapped");
-    assert!(matches!(reopen(&swapped), Err(Error::Corruption { offset: 32, .. })), "swapped");
+    assert_matches!(reopen(&swapped), Err(Error::Corruption { offset: 32, .. }), "swapped");
     let foreign = open(&vfs, JournalOptions { store_id: 1, ..options(4096) });
-    assert!(matches!(foreign, Err(Error::WrongStore { found: STORE, .. })), "another store's");
+    assert_matches!(foreign, Err(Error::WrongStore { found: STORE, .. }), "another store's");
     let needed = open(&vfs.fork(), JournalOptions { oldest_needed: 9, ..options(4096) });
-    assert!(matches!(needed, Err(Error::Corruption { .. })), "a required segment is missing");
+    assert_matches!(needed, Err(Error::Corruption { .. }), "a required segment is missing");
     let fewer = vfs.fork();
     let (_, recovery) =
         open(&fewer, JournalOptions { oldest_needed: 2, ..options(4096) }).expect("intact");
@@ -520,7 +521,7 @@ fn missing_swapped_or_foreign_segment_is_rejected() {
 #[test]
 fn substituted_sealed_segment_is_rejected() {
     // Two histories with a common start, whose first segments have the same epoch and length.
-    let [one, other] = [b'a', b'b'].map(|byte| {
+    let [one, other] = b"ab".map(|byte| {
         let vfs = MemVfs::new(1);
         let (mut journal, _) = open(&vfs, options(4096)).expect("a new journal");
         for n in 1..20 {

@@ -129,7 +129,6 @@ enum Outcome {
 }
 
 /// Runs the program with the process's own arguments.
-#[must_use]
 pub fn main() -> ExitCode {
     let cli = Cli::parse();
     let vfs: Arc<dyn Vfs> = Arc::new(RealVfs::new());

@@ -308,7 +308,7 @@ mod tests {
 
     use super::*;
 
-    use std::path::Path;
+    use std::{assert_matches, path::Path};
 
     const ONE: PartitionId = PartitionId(1);
     const SIX: PartitionId = PartitionId(6);
@@ -417,18 +417,18 @@ mod tests {
         batch.put(ONE, b"k", b"v").expect("small");
         let before = batch.clone();
         let long = vec![0; MAX_VALUE_BYTES + 1];
-        assert!(matches!(
+        assert_matches!(
             batch.put(ONE, &long[..=MAX_KEY_BYTES], b""),
             Err(Error::TooLarge { what: "key", .. })
-        ));
-        assert!(matches!(batch.put(ONE, b"", &long), Err(Error::TooLarge { what: "value", .. })));
-        assert!(matches!(batch.put(PartitionId(64), b"", b""), Err(Error::InvalidArgument(_))));
+        );
+        assert_matches!(batch.put(ONE, b"", &long), Err(Error::TooLarge { what: "value", .. }));
+        assert_matches!(batch.put(PartitionId(64), b"", b""), Err(Error::InvalidArgument(_)));
         assert_eq!(batch, before);
         batch.put(ONE, b"", &long[1..]).expect("at the limit");
-        assert!(matches!(
+        assert_matches!(
             batch.put(ONE, b"", &long[1..]),
             Err(Error::TooLarge { what: "batch", .. })
-        ));
+        );
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! The first half of the workload writes format version 1. The store then separates values, so the second half covers the
 //! conversion of its tables, blob files and their collection, and the last quarter covers key blocks.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
 use std::path::Path;
@@ -218,8 +219,9 @@ pub(crate) fn compare(store: &Store, batches: u64, context: &str) -> Result<(), 
     }
     if floor > 0 && floor <= last {
         let below = store.view_at(DATA, SequenceNumber(floor - 1));
-        assert!(
-            matches!(below, Err(Error::Compacted { .. })),
+        assert_matches!(
+            below,
+            Err(Error::Compacted { .. }),
             "{context}: below the floor: {below:?}"
         );
     }
@@ -339,7 +341,7 @@ pub(crate) fn work(
             let visible = store.visible_position().index;
             assert!(visible < number, "batch {number} failed with {error}, but is visible");
             if let Err(other) = compare(&store, visible, "after a failed write") {
-                assert!(matches!(other, Error::Io { .. }), "reading after {error}: {other}");
+                assert_matches!(other, Error::Io { .. }, "reading after {error}: {other}");
             }
             return Err(error);
         }

@@ -1,5 +1,6 @@
 //! End-to-end tests of background work: its results, its failures, and its effect on writers.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -100,7 +101,7 @@ fn pressure_rises_until_writers_stall() {
         assert!(now.level() >= last && now.level() <= 1.0, "write {n}: from {last} to {now:?}");
         last = now.level();
     };
-    assert!(matches!(stopped, Error::Stalled { .. }), "{stopped}");
+    assert_matches!(stopped, Error::Stalled { .. }, "{stopped}");
     assert!(last > 0.95, "the last before the stop: {last}");
     assert_eq!(store.pressure().cause(), Some(StallCause::Memtables), "{:?}", store.pressure());
     vfs.clear_faults();
@@ -128,7 +129,7 @@ fn stall_ends_and_is_counted_by_cause() {
             }
         }
     };
-    assert!(matches!(stalled, Error::Stalled { .. }), "{stalled}");
+    assert_matches!(stalled, Error::Stalled { .. }, "{stalled}");
     let stalls = store.metrics().stall_micros;
     assert!(stalls.memtables.count == 1 && stalls.memtables.max >= 20_000, "{stalls:?}");
     assert_eq!(stalls.level0.count, 0, "{stalls:?}");
@@ -208,10 +209,7 @@ fn delays_precede_stalls_and_emit_events() {
         assert_eq!(first, Some(expected), "{mode:?}: delayed before any stall");
         wait_until("the end of delays", || listener.recorded.lock().len() > 1);
         let last = listener.recorded.lock().last().cloned();
-        assert!(
-            matches!(last, Some(Event::DelaysEnded { delays: 1.., waited }) if waited > Duration::ZERO),
-            "{mode:?}: {last:?}"
-        );
+        assert_matches!(last, Some(Event::DelaysEnded { delays: 1.., waited }) if waited > Duration::ZERO, "{mode:?}: {last:?}");
         let metrics = store.metrics();
         assert!(metrics.delay_micros.memtables.count > 0, "{mode:?}: {metrics:?}");
         assert_eq!(metrics.stalls, 0, "{mode:?}: {metrics:?}");

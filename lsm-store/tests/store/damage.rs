@@ -1,6 +1,7 @@
 //! Damaged tables: however damage is detected, reads of the affected range fail, all other reads succeed, compactions
 //! skip the table, and the damage is still known after reopening.
 
+use std::assert_matches;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -293,11 +294,8 @@ fn missing_and_unlisted_tables_indicate_a_stale_manifest() {
     let unlisted = Path::new("/db/sst/0000000000000030.sst");
     vfs.create_new(unlisted).expect("creates").write_all_at(&content, 0).expect("writes");
     let error = open_with(&vfs, options(), Executor::Inline).expect_err("refused");
-    assert!(
-        matches!(&error, Error::Corruption { file, detail, .. }
-            if file.to_string_lossy().contains("MANIFEST") && detail.contains("old copy")),
-        "{error}"
-    );
+    assert_matches!(&error, Error::Corruption { file, detail, .. }
+            if file.to_string_lossy().contains("MANIFEST") && detail.contains("old copy"), "{error}");
     assert!(vfs.files().contains(&unlisted.to_path_buf()), "nothing was removed");
 }
 

@@ -1,5 +1,6 @@
 //! `Db` against a `BTreeMap`.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds as _};
 use std::sync::Arc;
@@ -95,6 +96,6 @@ fn writes_survive_reopening() {
 #[test]
 fn range_ends_after_an_error() {
     let mut range = in_memory().store().view().prefix(PartitionId(9), "");
-    assert!(matches!(range.next_back(), Some(Err(Error::InvalidArgument(_)))));
+    assert_matches!(range.next_back(), Some(Err(Error::InvalidArgument(_))));
     assert!(range.next().is_none());
 }

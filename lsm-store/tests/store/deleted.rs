@@ -1,5 +1,6 @@
 //! Reads skip runs of deleted keys, and never a key that has a value.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::path::Path;
@@ -66,7 +67,7 @@ fn emptied(count: u64) -> Store {
     write(&store, 0..count, false);
     let skipped = |_| perf::measure(|| keys(all(&store.view()), false)).1.deletes_skipped;
     let skipped = [0, 1, 2].map(skipped);
-    assert!(matches!(skipped, [first, _, ..=32] if first == count), "{skipped:?}");
+    assert_matches!(skipped, [first, _, ..=32] if first == count);
     store
 }
 

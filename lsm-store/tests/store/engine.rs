@@ -1,5 +1,6 @@
 //! Behaviour of the store in External mode: runs, views, flushes, reopening, floors, failures.
 
+use std::assert_matches;
 use std::ops::Bound::Unbounded;
 use std::path::Path;
 use std::sync::Arc;
@@ -72,9 +73,9 @@ fn addendum_is_flushed_with_its_position() {
     let mut run = store.begin_addendum().expect("begins");
     assert_eq!(*run.position(), position(5), "the position stays");
     let again = run.apply(DATA, SequenceNumber(10), &[Op::Delete { key: b"a" }]);
-    assert!(matches!(again, Err(Error::AlreadyApplied { .. })), "{again:?}");
+    assert_matches!(again, Err(Error::AlreadyApplied { .. }));
     run.apply(META, SequenceNumber(5), &[Op::Put { key: b"m", value: b"x" }]).expect("applies");
-    assert!(matches!(store.begin_addendum(), Err(Error::InvalidArgument(_))), "one run at a time");
+    assert_matches!(store.begin_addendum(), Err(Error::InvalidArgument(_)), "one run at a time");
     run.publish().expect("publishes");
     assert_eq!(store.flush().expect("flushes"), position(5));
     store.close().expect("closes");
@@ -150,21 +151,16 @@ fn empty_flush_advances_the_position() {
 fn duplicate_apply_is_rejected() {
     let store = open(&Arc::new(MemVfs::new(1)), options());
     put(&store, 3, 7, b"a", b"1");
-    assert!(
-        matches!(
-            store.begin_run(position(3)),
-            Err(Error::AlreadyApplied { asked: 3, last: 3, .. })
-        ),
+    assert_matches!(
+        store.begin_run(position(3)),
+        Err(Error::AlreadyApplied { asked: 3, last: 3, .. }),
         "position"
     );
     let mut run = store.begin_run(position(4)).expect("begins");
     let again = run.apply(DATA, SequenceNumber(7), &[Op::Delete { key: b"a" }]);
-    assert!(
-        matches!(again, Err(Error::AlreadyApplied { asked: 7, last: 7, .. })),
-        "sequence number"
-    );
+    assert_matches!(again, Err(Error::AlreadyApplied { asked: 7, last: 7, .. }), "sequence number");
     let zero = run.apply(META, SequenceNumber(0), &[Op::Delete { key: b"a" }]);
-    assert!(matches!(zero, Err(Error::AlreadyApplied { asked: 0, .. })), "zero is reserved");
+    assert_matches!(zero, Err(Error::AlreadyApplied { asked: 0, .. }), "zero is reserved");
     run.publish().expect("publishes");
     assert_eq!(get(&store, b"a"), Some((b"1".to_vec(), 7)), "unchanged");
 }
@@ -175,10 +171,10 @@ fn oversized_or_invalid_input_is_rejected() {
     let mut run = store.begin_run(position(1)).expect("begins");
     let long = vec![0; lsm_store::MAX_KEY_BYTES + 1];
     let refused = run.apply(DATA, SequenceNumber(1), &[Op::Delete { key: &long }]);
-    assert!(matches!(refused, Err(Error::TooLarge { what: "key", .. })), "key");
+    assert_matches!(refused, Err(Error::TooLarge { what: "key", .. }), "key");
     let refused = run.apply(PartitionId(9), SequenceNumber(1), &[]);
-    assert!(matches!(refused, Err(Error::InvalidArgument(_))), "partition");
-    assert!(matches!(run.set_extra(vec![0; 257]), Err(Error::TooLarge { .. })), "extra");
+    assert_matches!(refused, Err(Error::InvalidArgument(_)), "partition");
+    assert_matches!(run.set_extra(vec![0; 257]), Err(Error::TooLarge { .. }), "extra");
     run.apply(DATA, SequenceNumber(1), &[Op::Put { key: &long[1..], value: b"" }])
         .expect("at the limit");
     run.publish().expect("publishes");
@@ -194,8 +190,8 @@ fn dropped_run_poisons_the_store() {
     run.apply(DATA, SequenceNumber(2), &[Op::Put { key: b"a", value: b"2" }]).expect("applies");
     drop(run);
     assert_eq!(get(&store, b"a"), Some((b"1".to_vec(), 1)), "reads work and exclude the run");
-    assert!(matches!(store.begin_run(position(3)), Err(Error::Poisoned { .. })), "writes do not");
-    assert!(matches!(store.flush(), Err(Error::Poisoned { .. })), "nor do flushes");
+    assert_matches!(store.begin_run(position(3)), Err(Error::Poisoned { .. }), "writes do not");
+    assert_matches!(store.flush(), Err(Error::Poisoned { .. }), "nor do flushes");
     assert!(store.metrics().poisoned.is_some_and(|r| r.contains("position 2")), "gives the reason");
 }
 
@@ -203,8 +199,8 @@ fn dropped_run_poisons_the_store() {
 fn open_run_excludes_other_runs_and_flushes() {
     let store = open(&Arc::new(MemVfs::new(1)), options());
     let run = store.begin_run(position(1)).expect("begins");
-    assert!(matches!(store.begin_run(position(2)), Err(Error::InvalidArgument(_))), "second run");
-    assert!(matches!(store.flush(), Err(Error::InvalidArgument(_))), "flush");
+    assert_matches!(store.begin_run(position(2)), Err(Error::InvalidArgument(_)), "second run");
+    assert_matches!(store.flush(), Err(Error::InvalidArgument(_)), "flush");
     run.publish().expect("publishes");
     store.flush().expect("flushes");
 }
@@ -219,12 +215,14 @@ fn history_is_readable_down_to_the_floor() {
     store.set_floor(DATA, SequenceNumber(5)).expect("raises");
     store.set_floor(DATA, SequenceNumber(3)).expect("does nothing");
     assert_eq!(store.floor(DATA), SequenceNumber(5), "does not fall");
-    assert!(
-        matches!(store.set_floor(DATA, SequenceNumber(10)), Err(Error::FutureSequence { .. })),
+    assert_matches!(
+        store.set_floor(DATA, SequenceNumber(10)),
+        Err(Error::FutureSequence { .. }),
         "future"
     );
-    assert!(
-        matches!(store.set_floor(META, SequenceNumber(0)), Err(Error::InvalidArgument(_))),
+    assert_matches!(
+        store.set_floor(META, SequenceNumber(0)),
+        Err(Error::InvalidArgument(_)),
         "meta"
     );
     store.flush().expect("flushes");
@@ -236,18 +234,14 @@ fn history_is_readable_down_to_the_floor() {
             "version {n}"
         );
     }
-    assert!(
-        matches!(
-            store.view_at(DATA, SequenceNumber(4)),
-            Err(Error::Compacted { asked: 4, floor: 5 })
-        ),
+    assert_matches!(
+        store.view_at(DATA, SequenceNumber(4)),
+        Err(Error::Compacted { asked: 4, floor: 5 }),
         "below the floor"
     );
-    assert!(
-        matches!(
-            store.view_at(DATA, SequenceNumber(10)),
-            Err(Error::FutureSequence { visible: 9, .. })
-        ),
+    assert_matches!(
+        store.view_at(DATA, SequenceNumber(10)),
+        Err(Error::FutureSequence { visible: 9, .. }),
         "above what is visible"
     );
     assert_eq!(store.metrics().shadowed_dropped, 4, "versions 1 to 4 went with the flush");
@@ -270,8 +264,9 @@ fn newest_only_partition_retains_pinned_versions() {
     write(3, b"three");
     store.flush().expect("flushes");
     assert_eq!(view.get(META, b"k").expect("reads").expect("there").value, "one", "pinned");
-    assert!(
-        matches!(store.view_at(META, SequenceNumber(2)), Err(Error::Compacted { .. })),
+    assert_matches!(
+        store.view_at(META, SequenceNumber(2)),
+        Err(Error::Compacted { .. }),
         "no history"
     );
     let entries =
@@ -287,20 +282,21 @@ fn newest_only_partition_retains_pinned_versions() {
 fn open_rejects_mismatched_or_locked_store() {
     let vfs = Arc::new(MemVfs::new(1));
     let store = open(&vfs, options());
-    assert!(matches!(try_open(&vfs, options()), Err(Error::Locked { .. })), "second opening");
+    assert_matches!(try_open(&vfs, options()), Err(Error::Locked { .. }), "second opening");
     store.close().expect("closes");
     let mut other = options();
     other.store_id = 8;
-    assert!(
-        matches!(try_open(&vfs, other), Err(Error::WrongStore { found: 7, expected: 8, .. })),
+    assert_matches!(
+        try_open(&vfs, other),
+        Err(Error::WrongStore { found: 7, expected: 8, .. }),
         "store"
     );
     let mut other = options();
     other.partitions.pop();
-    assert!(matches!(try_open(&vfs, other), Err(Error::InvalidArgument(_))), "partitions");
+    assert_matches!(try_open(&vfs, other), Err(Error::InvalidArgument(_)), "partitions");
     let mut none = options();
     none.block_bytes = 0;
-    assert!(matches!(try_open(&vfs, none), Err(Error::InvalidArgument(_))), "options");
+    assert_matches!(try_open(&vfs, none), Err(Error::InvalidArgument(_)), "options");
 }
 
 #[test]
@@ -309,8 +305,8 @@ fn closed_store_rejects_writes() {
     put(&store, 1, 1, b"a", b"1");
     let other = store.clone();
     store.close().expect("closes");
-    assert!(matches!(other.begin_run(position(2)), Err(Error::Closed)), "begin");
-    assert!(matches!(other.flush(), Err(Error::Closed)), "flush");
+    assert_matches!(other.begin_run(position(2)), Err(Error::Closed), "begin");
+    assert_matches!(other.flush(), Err(Error::Closed), "flush");
     other.close().expect("nothing to do");
 }
 
@@ -325,7 +321,7 @@ fn verify_detects_a_removed_file() {
         vfs.files().into_iter().find(|p| p.extension().is_some_and(|e| e == "sst")).expect("one");
     vfs.unlink(&table).expect("unlinks");
     let error = store.verify().expect_err("gone");
-    assert!(matches!(&error, Error::Corruption { file, .. } if *file == table), "{error}");
+    assert_matches!(&error, Error::Corruption { file, .. } if *file == table, "{error}");
 }
 
 #[test]
@@ -355,15 +351,12 @@ fn writer_stalls_until_flushes_recover() {
             Err(e) => break e,
         }
     };
-    assert!(
-        matches!(&stalled, Error::Stalled { frozen: 2, waited_ms, .. } if *waited_ms >= 300),
-        "{stalled}"
-    );
+    assert_matches!(&stalled, Error::Stalled { frozen: 2, waited_ms, .. } if *waited_ms >= 300, "{stalled}");
     // On a busy machine, the flush thread may not run at all within this `stall_max`.
     wait_until("a failed flush", || store.metrics().job_failures > 0);
     let failures = store.metrics().job_failures;
     assert!((1..100).contains(&failures), "tried a few times, not in a loop: {failures}");
-    assert!(matches!(store.flush(), Err(Error::Stalled { .. })), "flush stalls too");
+    assert_matches!(store.flush(), Err(Error::Stalled { .. }), "flush stalls too");
     assert_eq!(get(&store, b"k").map(|found| found.1), Some(n - 1), "reads still work");
     vfs.clear_faults();
     // The flush thread retries on its own, and `flush` waits for it.
@@ -393,7 +386,7 @@ fn reopens_on_a_real_disk() {
     }
     assert_eq!(store.flush().expect("flushes"), position(500), "all");
     let again = Store::open(Arc::new(RealVfs::new()), dir.path(), tiny(), Executor::Threads);
-    assert!(matches!(again, Err(Error::Locked { .. })), "one at a time");
+    assert_matches!(again, Err(Error::Locked { .. }), "one at a time");
     store.close().expect("closes");
     let store = open();
     for n in 451..=500_u64 {

@@ -1,5 +1,6 @@
 //! Tests the events that listeners receive.
 
+use std::assert_matches;
 use std::ops::Bound::Unbounded;
 use std::path::Path;
 use std::sync::Arc;
@@ -134,7 +135,7 @@ fn job_failure_and_poisoning_emit_one_event_each() {
     let store = open(&vfs, &listener);
     put(&store, 1);
     let created = std::mem::take(&mut *listener.0.lock());
-    assert!(matches!(&created[..], [Event::ManifestRolled { .. }]), "{created:?}");
+    assert_matches!(&created[..], [Event::ManifestRolled { .. }], "{created:?}");
     vfs.add_fault(Fault {
         ops: OpSet::WRITES,
         when: FaultWhen::Always,
@@ -144,10 +145,7 @@ fn job_failure_and_poisoning_emit_one_event_each() {
     assert!(store.flush().is_err(), "no space for the table");
     vfs.clear_faults();
     let seen = std::mem::take(&mut *listener.0.lock());
-    assert!(
-        matches!(&seen[..], [Event::JobFailed { job: "flush", error }] if error.contains(".sst")),
-        "{seen:?}"
-    );
+    assert_matches!(&seen[..], [Event::JobFailed { job: "flush", error }] if error.contains(".sst"), "{seen:?}");
     store.flush().expect("space is back");
     let seen = std::mem::take(&mut *listener.0.lock());
     let flushed = |e: &Event| matches!(e, Event::Flushed { position: 1, entries: 1, tables: 1, bytes, took: None } if *bytes > 0);
@@ -157,15 +155,12 @@ fn job_failure_and_poisoning_emit_one_event_each() {
     let rewritten = |e: &Event| {
         matches!(e, Event::Compacted { from: 0, to: 6, tables_in: 1, tables_out: 1, .. })
     };
-    assert!(matches!(&seen[..], [e] if rewritten(e)), "{seen:?}");
+    assert_matches!(&seen[..], [e] if rewritten(e), "{seen:?}");
     drop(store.begin_run(Position { index: 2, ..Position::default() }).expect("begins"));
     assert!(store.flush().is_err(), "refused, and no second event");
     let seen = std::mem::take(&mut *listener.0.lock());
     let poisoned: Vec<_> = seen.iter().filter(|e| matches!(e, Event::Poisoned { .. })).collect();
-    assert!(
-        matches!(&poisoned[..], [Event::Poisoned { reason }] if reason.contains("position 2")),
-        "{seen:?}"
-    );
+    assert_matches!(&poisoned[..], [Event::Poisoned { reason }] if reason.contains("position 2"), "{seen:?}");
     assert!(!format!("{seen:?}").contains("secret"), "no keys or values: {seen:?}");
 }
 

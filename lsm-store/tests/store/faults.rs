@@ -7,7 +7,7 @@
 //! By default two in nine calls fail, each with one kind of error; `LSM_STORE_EXHAUSTIVE=1` fails every call with both.
 //! `LSM_STORE_SEEDS` sets the number of random runs.
 
-use std::ops::Bound::Unbounded;
+use std::{assert_matches, ops::Bound::Unbounded};
 
 use crate::common::{
     Acked, BATCHES, DATA, META, check, compare, exhaustive, model, open, run, work, write,
@@ -77,8 +77,8 @@ fn check_poisoned(store: &Store, mode: Mode, context: &str) {
     } else {
         store.begin_run(Position { index: next, ..Position::default() }).map(drop)
     };
-    assert!(matches!(refused, Err(Error::Poisoned { .. })), "{context}: {refused:?}");
-    assert!(matches!(store.flush(), Err(Error::Poisoned { .. })), "{context}: no flush either");
+    assert_matches!(refused, Err(Error::Poisoned { .. }), "{context}: {refused:?}");
+    assert_matches!(store.flush(), Err(Error::Poisoned { .. }), "{context}: no flush either");
 }
 
 fn fail_everywhere(mode: Mode) {
@@ -271,10 +271,7 @@ fn failing_flushes_stall_writers() {
             Err(error) => break error,
         }
     };
-    assert!(
-        matches!(&stalled, Error::Stalled { frozen: 2, last, .. } if last.contains("write")),
-        "{stalled}"
-    );
+    assert_matches!(&stalled, Error::Stalled { frozen: 2, last, .. } if last.contains("write"), "{stalled}");
     assert!(store.flush().is_err(), "flushes fail");
     compare(&store, number - 1, "while nothing can be written").expect("reads still work");
     vfs.clear_faults();
@@ -312,7 +309,7 @@ fn read_error_is_never_a_missing_key() {
                             assert_eq!(found, Some((*sequence, value.clone())), "key {key:?}");
                         }
                         Err(error) => {
-                            assert!(matches!(error, Error::Io { op: "read", .. }), "{error}");
+                            assert_matches!(error, Error::Io { op: "read", .. }, "{error}");
                             errors += 1;
                         }
                     }

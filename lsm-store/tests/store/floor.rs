@@ -1,5 +1,6 @@
 //! History at and below the retention floor: kept deletes and advanced views.
 
+use std::assert_matches;
 use std::ops::Bound::Unbounded;
 use std::path::Path;
 use std::sync::Arc;
@@ -60,15 +61,15 @@ fn kept_deletes_last_until_the_floor_rises() {
         let store = open(&vfs, dir);
         assert_eq!(versions_after_compaction(&store), KEYS, "{dir}");
         assert_eq!(changes(&store.view(), 2).unwrap(), KEYS, "{dir}");
-        assert!(matches!(changes(&store.view(), 1), Err(Error::Compacted { floor: 2, .. })));
-        assert!(matches!(store.view_at(DATA, SequenceNumber(1)), Err(Error::Compacted { .. })));
+        assert_matches!(changes(&store.view(), 1), Err(Error::Compacted { floor: 2, .. }));
+        assert_matches!(store.view_at(DATA, SequenceNumber(1)), Err(Error::Compacted { .. }));
 
         write(&store, 3, None);
         store.set_floor(DATA, SequenceNumber(3)).unwrap();
         assert_eq!(versions_after_compaction(&store), 0, "{dir}");
         // Too late: the deletes are gone.
         store.set_floor_keeping_deletes(DATA, SequenceNumber(3)).unwrap();
-        assert!(matches!(changes(&store.view(), 3), Err(Error::Compacted { floor: 4, .. })));
+        assert_matches!(changes(&store.view(), 3), Err(Error::Compacted { floor: 4, .. }));
     }
 }
 
@@ -87,9 +88,9 @@ fn advanced_view_reads_below_the_floor() {
 
     assert_eq!(view.get(DATA, &[0; 8]).unwrap().unwrap().value, "three");
     assert_eq!(changes(&view, 2).unwrap(), 2 * KEYS);
-    assert!(matches!(changes(&view, 1), Err(Error::Compacted { .. })));
-    assert!(matches!(view.advance(DATA, SequenceNumber(2)), Err(Error::Compacted { .. })));
-    assert!(matches!(view.advance(DATA, SequenceNumber(5)), Err(Error::FutureSequence { .. })));
+    assert_matches!(changes(&view, 1), Err(Error::Compacted { .. }));
+    assert_matches!(view.advance(DATA, SequenceNumber(2)), Err(Error::Compacted { .. }));
+    assert_matches!(view.advance(DATA, SequenceNumber(5)), Err(Error::FutureSequence { .. }));
     drop(view);
     assert_eq!(versions_after_compaction(&store), 0);
 }

@@ -1,5 +1,6 @@
 //! Iterators under writes, flushes and compactions: pinned resources, refreshing, and I/O cost.
 
+use std::assert_matches;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::path::Path;
 use std::sync::Arc;
@@ -120,7 +121,7 @@ fn changes_include_deletes_above_the_floor() {
     assert_eq!(changes(5).expect("reads"), vec![], "nothing since");
     store.set_floor(DATA, SequenceNumber(2)).expect("raises");
     let refused = changes(2);
-    assert!(matches!(refused, Err(Error::Compacted { asked: 2, floor: 3 })), "{refused:?}");
+    assert_matches!(refused, Err(Error::Compacted { asked: 2, floor: 3 }));
     assert_eq!(changes(3).expect("reads").len(), 3, "above the floor");
 }
 

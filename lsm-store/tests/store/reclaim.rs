@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking")]
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
@@ -104,7 +105,7 @@ fn needs_space_for_only_one_table() {
     vfs.set_capacity(Some(before + TABLE / 8));
     discard_history(&store);
     let refused = store.reclaim(25, || false);
-    assert!(matches!(refused, Err(Error::NoSpace { .. })), "{refused:?}");
+    assert_matches!(refused, Err(Error::NoSpace { .. }));
     vfs.set_capacity(Some(before + TABLE));
     store.reclaim(25, || false).unwrap();
     assert!(used(&vfs) < before * 6 / 10, "{} of {before} bytes", used(&vfs));

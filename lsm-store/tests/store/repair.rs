@@ -3,6 +3,7 @@
 
 #![expect(clippy::panic, reason = "helpers of tests fail by panicking")]
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
 use std::path::{Path, PathBuf};
@@ -282,7 +283,7 @@ fn mismatched_export_is_rejected() {
     let range = ranges().remove(1);
     let staged = fetch(&good, &bad, &range, "/export").expect("fetched");
     let refused = |result: Result<lsm_store::Replaced>, why: &str| {
-        assert!(matches!(result, Err(Error::InvalidArgument(_))), "{why}: {result:?}");
+        assert_matches!(result, Err(Error::InvalidArgument(_)), "{why}: {result:?}");
     };
     let run = bad.begin_run(Position { index: LAST + 1, ..Position::default() }).expect("begins");
     refused(bad.excise_and_ingest(&staged), "a run is open");
@@ -301,9 +302,9 @@ fn mismatched_export_is_rejected() {
     let whole = good.checkpoint(Path::new("/whole")).expect("copies");
     refused(bad.excise_and_ingest(&receive(&whole, &bad).expect("received")), "a whole store");
     let below = good.export_range(&range, SequenceNumber(LAST - 1), Path::new("/x"));
-    assert!(matches!(below, Err(Error::Compacted { .. })), "below the floor: {below:?}");
+    assert_matches!(below, Err(Error::Compacted { .. }), "below the floor: {below:?}");
     let above = good.export_range(&range, SequenceNumber(LAST + 9), Path::new("/x"));
-    assert!(matches!(above, Err(Error::FutureSequence { .. })), "in the future: {above:?}");
+    assert_matches!(above, Err(Error::FutureSequence { .. }), "in the future: {above:?}");
     assert!(vfs.files().iter().all(|p| !p.starts_with("/x")), "nothing is left");
 }
 

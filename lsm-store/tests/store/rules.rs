@@ -1,5 +1,6 @@
 //! Tests for miscellaneous engine invariants. `PITFALLS.md` explains the reason for each.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::Unbounded;
 use std::path::{Path, PathBuf};
@@ -247,7 +248,7 @@ fn sequence_number_zero_is_reserved() {
     assert_eq!(before.sequence(DATA), SequenceNumber::ZERO, "a new store is at zero");
     let mut run = store.begin_run(Position { index: 1, ..Position::default() }).expect("begins");
     let refused = run.apply(DATA, SequenceNumber::ZERO, &[Op::Put { key: b"k", value: b"v" }]);
-    assert!(matches!(refused, Err(Error::AlreadyApplied { asked: 0, .. })), "{refused:?}");
+    assert_matches!(refused, Err(Error::AlreadyApplied { asked: 0, .. }));
     run.apply(DATA, SequenceNumber(1), &[Op::Put { key: b"k", value: b"v" }]).expect("applies");
     run.publish().expect("publishes");
     store.flush().expect("flushes");
@@ -289,7 +290,7 @@ fn with_changed_block(change: impl FnOnce(&mut [u8], &mut [u8])) -> Result<(), E
 
 /// Asserts `UnknownFeature`: with a valid checksum, reserved values indicate a newer build rather than damage.
 fn expect_unknown(result: Result<(), Error>, what: &str) {
-    assert!(matches!(&result, Err(Error::UnknownFeature { .. })), "{what}: {result:?}");
+    assert_matches!(&result, Err(Error::UnknownFeature { .. }), "{what}: {result:?}");
 }
 
 #[test]
@@ -329,7 +330,7 @@ fn reserved_block_kinds_and_codecs_are_rejected() {
         expect_unknown(changed, &format!("{value} in byte {at} of the trailer"));
     }
     let misplaced = with_changed_block(|_, trailer| trailer[0] = 3);
-    assert!(matches!(misplaced, Err(Error::Corruption { .. })), "an index: {misplaced:?}");
+    assert_matches!(misplaced, Err(Error::Corruption { .. }), "an index: {misplaced:?}");
 }
 
 #[test]

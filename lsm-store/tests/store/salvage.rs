@@ -1,5 +1,6 @@
 //! Salvaging stores whose manifest or marker is damaged or missing: table data is recovered and losses are reported.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -181,7 +182,7 @@ fn lost_marker_loses_nothing() {
         let (vfs, had) = sample(mode);
         vfs.unlink(&named(&vfs, "CURRENT")).expect("unlinks");
         let refused = Store::open(shared(&vfs), Path::new("/db"), options(mode), Executor::Inline);
-        assert!(matches!(refused, Err(Error::Corruption { .. })), "an opening makes nothing up");
+        assert_matches!(refused, Err(Error::Corruption { .. }), "an opening makes nothing up");
         let salvaged = salvage(&vfs, mode).expect("salvages");
         assert_eq!((salvaged.manifest, salvaged.lost), (None, vec![]), "all is known");
         let position = open_in(&vfs.fork(), "/saved", mode).visible_position().index;
@@ -201,7 +202,7 @@ fn rebuild_discards_history_and_position() {
     assert_eq!(store.floor(DATA).0, WRITES, "older states are not vouched for");
     let mut run = store.begin_run(Position { index: 1, term: 1, extra: vec![] }).expect("begins");
     let again = run.apply(DATA, SequenceNumber(1), &[Op::Put { key: b"k", value: b"" }]);
-    assert!(matches!(again, Err(Error::AlreadyApplied { .. })), "no number twice: {again:?}");
+    assert_matches!(again, Err(Error::AlreadyApplied { .. }), "no number twice: {again:?}");
 }
 
 /// Compacts a delete in one table with its value in another. Returns the disk, both inputs, and the older one's path.
@@ -299,5 +300,5 @@ fn mismatched_partitions_are_rejected() {
     one.partitions.truncate(1);
     let to = Path::new("/one");
     let refused = Store::salvage(shared(&vfs), Path::new("/db"), &one, to);
-    assert!(matches!(refused, Err(Error::InvalidArgument(_))), "a partition too few: {refused:?}");
+    assert_matches!(refused, Err(Error::InvalidArgument(_)), "a partition too few: {refused:?}");
 }

@@ -1,6 +1,7 @@
 //! A full disk: writes are rejected early and without side effects, reads and flushes continue, and writes resume
 //! without a reopen once space is available.
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -100,7 +101,7 @@ fn writes_are_rejected_early_and_resume() {
             vfs.set_capacity(Some(capacity));
             let refused = fill(&store, &vfs, mode);
             check(&store, refused - 1);
-            assert!(matches!(put(&store, mode, refused), Err(Error::NoSpace { .. })), "still");
+            assert_matches!(put(&store, mode, refused), Err(Error::NoSpace { .. }), "still");
             let metrics = store.metrics();
             assert_eq!(metrics.poisoned, None, "{mode:?}, round {round}: nothing is broken");
             assert!(
@@ -161,7 +162,7 @@ fn flush_continues_while_writes_are_rejected() {
     vfs.set_capacity(Some(used(&vfs) + RESERVE / 4));
     store.flush().expect("flushes into the reserve");
     assert_eq!(store.durable_position().index, 1, "flushed");
-    assert!(matches!(put(&store, Mode::External, 2), Err(Error::NoSpace { .. })), "refused");
+    assert_matches!(put(&store, Mode::External, 2), Err(Error::NoSpace { .. }), "refused");
 }
 
 #[test]
@@ -219,7 +220,7 @@ fn background_merges_resume_when_space_returns() {
     let mut refused = 0;
     for n in 1..3000 {
         if let Err(e) = put(&store, Mode::Wal, n) {
-            assert!(matches!(e, Error::NoSpace { .. }), "{e}");
+            assert_matches!(e, Error::NoSpace { .. }, "{e}");
             refused = n;
             break;
         }
@@ -264,12 +265,12 @@ fn flush_is_retried_after_a_full_disk() {
             }
             Err(e) => {
                 of_table += 1;
-                assert!(matches!(e, Error::Io { op: "write", .. }), "room for {room}: {e}");
+                assert_matches!(e, Error::Io { op: "write", .. }, "room for {room}: {e}");
                 false
             }
         };
         let raised = store.set_floor(DATA, SequenceNumber(5));
-        assert!(matches!(raised, Ok(()) | Err(Error::NoSpace { .. })), "{room}: {raised:?}");
+        assert_matches!(raised, Ok(()) | Err(Error::NoSpace { .. }), "{room}: {raised:?}");
         let floor = if raised.is_ok() { 5 } else { 0 };
         assert_eq!(store.floor(DATA).0, floor, "room for {room}: all or nothing");
         assert_eq!(store.metrics().poisoned, None, "room for {room}: nothing is broken");

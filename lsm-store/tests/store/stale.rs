@@ -1,6 +1,7 @@
 //! Files that are intact but stale: a manifest truncated between two edits, and restored old copies. The store returns
 //! correct data or an error. Where only the caller can tell, `expect_position_at_least` detects the problem.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
 use std::path::{Path, PathBuf};
@@ -212,13 +213,10 @@ fn manifest_truncated_between_edits_is_safe() {
 fn expected_position_rejects_an_empty_store() {
     let vfs = MemVfs::new(1);
     let error = open(&vfs, Mode::External, 1).expect_err("nothing is there");
-    assert!(
-        matches!(&error, Error::Corruption { detail, .. } if detail.contains("position 0")),
-        "{error}"
-    );
+    assert_matches!(&error, Error::Corruption { detail, .. } if detail.contains("position 0"), "{error}");
     open(&vfs, Mode::External, 0).expect("a new store").close().expect("closes");
     let error = open(&vfs, Mode::External, 1).expect_err("nothing is in it");
-    assert!(matches!(error, Error::Corruption { .. }), "{error}");
+    assert_matches!(error, Error::Corruption { .. }, "{error}");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! A store that is opened with a path alone.
 
-use std::fs;
+use std::{assert_matches, fs};
 
 use lsm_store::{Durability, Error, PartitionId, Store, WriteBatch};
 use tempfile::TempDir;
@@ -26,5 +26,5 @@ fn log_that_is_lost_before_the_first_flush_is_missed() {
 
 #[test]
 fn empty_path_is_rejected() {
-    assert!(matches!(Store::open_default(""), Err(Error::InvalidArgument(_))));
+    assert_matches!(Store::open_default(""), Err(Error::InvalidArgument(_)));
 }

@@ -4,6 +4,7 @@
 //! The next version is simulated: `Formats::PRETENDED` differs only in its number, and files
 //! from a newer release carry a number that this build does not know.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -310,10 +311,7 @@ fn unknown_record_flag_is_not_a_torn_tail() {
     let (refused, is_kept) = with_flags(1, true);
     let refused = refused.expect_err("a newer build's");
     let offset = last as u64;
-    assert!(
-        matches!(&refused, Error::UnknownFeature { offset: at, .. } if *at == offset),
-        "{refused}"
-    );
+    assert_matches!(&refused, Error::UnknownFeature { offset: at, .. } if *at == offset, "{refused}");
     assert!(is_kept, "nothing was changed");
     let (records, _) = with_flags(1, false);
     assert_eq!(records.expect("a torn tail"), 3, "without its checksum it is none");
@@ -344,10 +342,7 @@ fn adopt_upgrades_but_ingest_does_not() {
     };
     let old = open(&twin, Mode::External).expect("opens");
     let refused = old.excise_and_ingest(&receive(&old, &part));
-    assert!(
-        matches!(refused, Err(Error::InvalidArgument(_))),
-        "only its owner raises: {refused:?}"
-    );
+    assert_matches!(refused, Err(Error::InvalidArgument(_)), "only its owner raises: {refused:?}");
     assert_eq!(old.formats(), Formats::OLDEST);
     let staged = receive(&old, &copy);
     let new = old.adopt(staged).expect("adopts");

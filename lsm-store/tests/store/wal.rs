@@ -1,5 +1,6 @@
 //! The guarantees of a store with a WAL for single and concurrent writers, in memory and on a real file system.
 
+use std::assert_matches;
 use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
@@ -110,26 +111,28 @@ fn log_size_stays_bounded() {
 fn modes_cannot_be_mixed() {
     let vfs = MemVfs::new(1);
     let external = open(&vfs, "/ext", Mode::External).expect("a new store");
-    assert!(matches!(
+    assert_matches!(
         external.write(one(P, b"", b""), Durability::Sync),
         Err(Error::InvalidArgument(_))
-    ));
+    );
     let own = open(&vfs, "/own", Mode::Wal).expect("a new store");
     let position = Position { index: 1, ..Position::default() };
-    assert!(matches!(own.begin_run(position.clone()), Err(Error::InvalidArgument(_))));
+    assert_matches!(own.begin_run(position.clone()), Err(Error::InvalidArgument(_)));
     let unknown = own.write(one(PartitionId(9), b"", b""), Durability::Sync);
-    assert!(matches!(unknown, Err(Error::InvalidArgument(_))), "{unknown:?}");
+    assert_matches!(unknown, Err(Error::InvalidArgument(_)));
     own.write(one(P, b"", b""), Durability::Sync).expect("the refusal changed nothing");
     own.close().expect("closed");
-    assert!(
-        matches!(open(&vfs, "/own", Mode::External), Err(Error::InvalidArgument(_))),
+    assert_matches!(
+        open(&vfs, "/own", Mode::External),
+        Err(Error::InvalidArgument(_)),
         "its log would be ignored"
     );
     external.begin_run(position).expect("a run").publish().expect("published");
     external.flush().expect("flushed");
     external.close().expect("closed");
-    assert!(
-        matches!(open(&vfs, "/ext", Mode::Wal), Err(Error::Corruption { .. })),
+    assert_matches!(
+        open(&vfs, "/ext", Mode::Wal),
+        Err(Error::Corruption { .. }),
         "there is no log"
     );
 }
@@ -145,18 +148,15 @@ fn failed_sync_poisons_the_store() {
         kind: FaultKind::Io,
         path_contains: "/wal/".to_owned(),
     });
-    assert!(matches!(
+    assert_matches!(
         store.write(one(P, b"a", b"2"), Durability::Sync),
         Err(Error::Io { op: "sync", .. })
-    ));
+    );
     vfs.clear_faults();
     assert_eq!(value(&store, P, b"a"), Some(b"1".to_vec()), "reads return the acknowledged value");
     let again = store.write(one(P, b"a", b"3"), Durability::Sync);
-    assert!(
-        matches!(&again, Err(Error::Poisoned { reason }) if reason.contains("sync")),
-        "{again:?}"
-    );
-    assert!(matches!(store.close(), Err(Error::Poisoned { .. })), "close reports it");
+    assert_matches!(&again, Err(Error::Poisoned { reason }) if reason.contains("sync"));
+    assert_matches!(store.close(), Err(Error::Poisoned { .. }), "close reports it");
 }
 
 #[test]
@@ -228,14 +228,14 @@ fn full_disk_rejects_writes_before_logging() {
                 Err(error) => break error,
             }
         };
-        assert!(matches!(&refusal, Error::NoSpace { needed: 16384, .. }), "{refusal:?}");
+        assert_matches!(&refusal, Error::NoSpace { needed: 16384, .. });
         assert!(
             (10..17).contains(&written),
             "{written} batches of 1000 bytes in a segment of 16 KiB"
         );
         assert_eq!(store.metrics().poisoned, None, "not poisoned");
         let again = store.write(one(P, b"k", &[7; 1000]), Durability::Sync);
-        assert!(matches!(again, Err(Error::NoSpace { .. })), "{again:?}");
+        assert_matches!(again, Err(Error::NoSpace { .. }));
         assert_eq!(value(&store, P, b"k"), Some(b"before".to_vec()), "reads return the old value");
         vfs.clear_faults();
         let numbers = store.write(one(P, b"k", &[8; 1000]), Durability::Sync).expect("room");
@@ -362,11 +362,8 @@ fn largest_batch_is_written_and_replayed() {
                 Ok(()) => keys += 1,
                 Err(error) => {
                     let limit = MAX_BATCH_BYTES as u64;
-                    assert!(
-                        matches!(error, Error::TooLarge { what: "batch", size, limit: reported }
-                            if size > limit && reported == limit),
-                        "{error:?}"
-                    );
+                    assert_matches!(error, Error::TooLarge { what: "batch", size, limit: reported }
+                            if size > limit && reported == limit);
                     assert_eq!(batch.bytes(), before, "the batch is as it was");
                     break;
                 }

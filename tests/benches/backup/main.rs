@@ -71,7 +71,7 @@ fn measure(cluster: &Cluster, what: &str, line: &str) {
 
 fn peak_mib(process: &Process) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{}/status", process.id())).ok()?;
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"))?;
+    let kib = status.lines().find_map(|line| line.strip_circumfix("VmHWM:", "kB"))?;
     Some(kib.trim().parse::<u64>().ok()? / 1024)
 }
 

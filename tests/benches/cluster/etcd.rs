@@ -111,7 +111,7 @@ pub(crate) async fn connect(endpoint: &str, count: usize) -> Outcome<Vec<Connect
 
 /// Connects to either store over the etcd protocol.
 pub(crate) async fn client(endpoint: &str) -> Outcome<Channel> {
-    let address = endpoint.strip_prefix("http://").unwrap_or(endpoint);
+    let address = endpoint.trim_prefix("http://");
     Ok(Channel::connect(address).await?)
 }
 

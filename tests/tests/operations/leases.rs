@@ -42,7 +42,7 @@ pub(crate) fn start(load: &Arc<Load>) {
 async fn run(load: Arc<Load>) {
     let mut ticks = interval(LEASE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    for turn in 0.. {
+    for turn in 0..usize::MAX {
         ticks.tick().await;
         let _connected = load.admit().await;
         let Some((native, etcd)) = load.endpoint(turn).zip(load.endpoint(turn + 1)) else {

@@ -107,7 +107,7 @@ impl Load {
     async fn run(self: Arc<Self>, writer: &'static str) {
         let mut ticks = interval(WRITE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        for turn in 0.. {
+        for turn in 0..usize::MAX {
             ticks.tick().await;
             let _connected = self.admit().await;
             let Some(connection) = self.connect(writer, turn).await else { continue };

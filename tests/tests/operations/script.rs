@@ -3,7 +3,7 @@
 //! A script has one step per line: the name of an action, followed by one word for each of its choices. Text after `#`
 //! is ignored. An action calls [`Script::pick`] in both cases, so it needs neither a generator nor a parser.
 
-use std::{collections::VecDeque, fmt::Display};
+use std::{assert_matches, collections::VecDeque, fmt::Display};
 
 use kv_sim::sim::random::Random;
 
@@ -126,5 +126,5 @@ fn replay_repeats_the_choices_of_a_seed() {
 fn replay_rejects_a_choice_that_is_not_offered() {
     let mut script = Script::parse("kill 4");
     script.begin("kill");
-    assert!(matches!(script.pick(1..=3), Err(Stop::NotApplicable)));
+    assert_matches!(script.pick(1..=3), Err(Stop::NotApplicable));
 }

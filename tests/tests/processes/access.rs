@@ -1,7 +1,7 @@
 //! Authentication: enabling it on an open cluster, and each way to log in.
 
 use std::{
-    fs,
+    assert_matches, fs,
     os::unix::fs::PermissionsExt as _,
     path::Path,
     process::{Command, Output},
@@ -99,7 +99,7 @@ async fn enabling_authentication_fails_no_write() {
     // Revoking the permission cancels the watch before it delivers any later write.
     let mut watch = ci.watch(prefix("build/")).open();
     let first_event = watch.next().await.unwrap().unwrap();
-    assert!(matches!(first_event, WatchEvent::Progress { .. }), "{first_event:?}");
+    assert_matches!(first_event, WatchEvent::Progress { .. });
     ci.put("build/1", "seen").await.unwrap();
     let seen = next_changes(&mut watch).await.unwrap();
     let keys: Vec<_> = seen.into_iter().map(|change| change.key).collect();

@@ -1,6 +1,6 @@
 //! The basic failover scenario, run on the test harness and as the demo.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use kv_server::cli::scenario::{self, Limits, Outcome, Step};
 use tests::{
@@ -18,7 +18,7 @@ async fn scenario_passes_on_four_nodes() {
     let mut steps = Vec::new();
     let held = scenario::play(&mut cluster, LIMITS, |step, outcome| {
         eprintln!("{}", outcome.line(step));
-        assert!(matches!(outcome, Outcome::Held(_)), "{}", outcome.line(step));
+        assert_matches!(outcome, Outcome::Held(_), "{}", outcome.line(step));
         steps.push(step);
     })
     .await;

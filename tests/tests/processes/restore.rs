@@ -1,6 +1,6 @@
 //! Saving a snapshot and restoring it into another cluster, without revisions going backwards.
 
-use std::{fs, path::Path, time::Duration};
+use std::{assert_matches, fs, path::Path, time::Duration};
 
 use futures::StreamExt as _;
 use kv_client::{
@@ -140,10 +140,10 @@ async fn assert_old_revisions_rejected(client: &Client, before: &[KeyValue], lat
     assert_eq!(error.kind(), ErrorKind::Compacted, "{error}");
     let mut watch = client.watch(prefix("changed")).from_revision(late + 1).resync().open();
     let event = watch.next().await.unwrap().unwrap();
-    assert!(matches!(&event, WatchEvent::State { items, .. } if items.len() == 1), "{event:?}");
+    assert_matches!(&event, WatchEvent::State { items, .. } if items.len() == 1);
     let known = before.iter().find(|it| it.key == "changed").unwrap();
     let put = client.put("changed", "4").if_revision(known.mod_revision).await.unwrap();
-    assert!(matches!(put, Conditional::Refused { .. }), "{put:?}");
+    assert_matches!(put, Conditional::Refused { .. });
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -199,8 +199,5 @@ async fn restore_that_starts_over_fences_the_earlier_attempt() {
     // The restore compacts at its last delete.
     let last_delete = client.revision().await.unwrap() - 1;
     let then = client.range(all()).at(last_delete).await.unwrap().items;
-    assert!(
-        matches!(&*then, [claim] if claim.key == earlier.key && claim.value != earlier.value),
-        "{then:?}"
-    );
+    assert_matches!(&*then, [claim] if claim.key == earlier.key && claim.value != earlier.value);
 }

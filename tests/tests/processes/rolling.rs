@@ -6,6 +6,7 @@
 //! writes too.
 
 use std::{
+    assert_matches,
     collections::BTreeMap,
     fs,
     io::{BufRead as _, BufReader, Write as _},
@@ -155,7 +156,7 @@ impl EtcdWriter {
             let key = format!("load/etcd/{written:07}");
             let created = wait_until(WAIT_LIMIT, async || {
                 self.create(endpoints.next().unwrap(), &key).await.map_err(|error| {
-                    assert!(matches!(error.code, None | Some(UNAVAILABLE)), "{key}: {error:?}");
+                    assert_matches!(error.code, None | Some(UNAVAILABLE), "{key}: {error:?}");
                     error.message
                 })
             });

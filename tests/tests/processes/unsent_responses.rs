@@ -1,6 +1,6 @@
 //! A burst of large responses keeps a node below twice `node.memory`, however slowly its clients read.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, future::join_all, stream};
@@ -142,7 +142,7 @@ async fn burst_of_large_responses_is_served_or_rejected_without_effect() {
         for load in loads {
             let check = async |key: &Bytes| match load.send(&etcd, key).await {
                 Ok(items) => {
-                    assert!(matches!(&*items, [it] if it.key == key && it.value == value));
+                    assert_matches!(&*items, [it] if it.key == key && it.value == value);
                     true
                 }
                 Err(error) => {

@@ -4,7 +4,6 @@
 //! `Status` is used.
 
 use std::{
-    convert::Infallible,
     pin::Pin,
     sync::{Arc, LazyLock},
     task::{Context, Poll},
@@ -193,7 +192,7 @@ pub(crate) fn respond_all<A: Messages + 'static>(
         }
         Some((Frame::data(account.attach(data, memory)), Some((responses, account))))
     });
-    response(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))), uses_gzip)
+    response(Body::new(StreamBody::new(frames.map(Ok::<_, !>))), uses_gzip)
 }
 
 fn trailers(status: &Status) -> HeaderMap {
@@ -232,12 +231,12 @@ struct Unary {
 
 impl hyper::body::Body for Unary {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         _context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         let data = self.data.take().map(Frame::data);
         let frame = data.or_else(|| self.trailers.take().map(Frame::trailers));
         Poll::Ready(frame.map(Ok))

@@ -314,6 +314,8 @@ impl Wal {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     /// Requests with an id and one empty field.
@@ -388,7 +390,7 @@ mod tests {
             let mut wal = Wal::default();
             match wal.add_file(&*bytes, 1, &mut |_entry| ()) {
                 // As for etcd, the log may seem to end at a record boundary.
-                Ok(()) => assert!(matches!(*wal.unapplied, [] | [3]), "round {round}"),
+                Ok(()) => assert_matches!(*wal.unapplied, [] | [3], "round {round}"),
                 Err(_) => refused += 1,
             }
         }

@@ -185,7 +185,7 @@ pub(super) async fn merge(
                 "warning: {problem}; not merging segments {} to {}",
                 id.first, id.last
             ));
-            damage = Some(problem).filter(|_| snapshots.iter().all(|it| *it < id.last));
+            damage = snapshots.iter().all(|it| *it < id.last).then_some(problem);
         }
         upto = id.last;
     }

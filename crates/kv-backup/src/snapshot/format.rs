@@ -394,6 +394,8 @@ fn read_head(mut line: Fields) -> Result<Head, String> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use bytes::Bytes;
 
     use super::*;
@@ -441,7 +443,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), bytes).unwrap();
         let stated = |failure: BackupError| {
-            assert!(matches!(failure, BackupError::BadFile { .. }), "{failure:?}");
+            assert_matches!(failure, BackupError::BadFile { .. });
             failure.to_string().replace(&lines::name(file.path()), "FILE")
         };
         let mut reader = Reader::open(file.path(), &Keys::default()).map_err(stated)?;

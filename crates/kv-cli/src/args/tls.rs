@@ -108,7 +108,7 @@ fn host(text: &str) -> Result<String, String> {
         !label.is_empty()
             && label.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
     };
-    let is_name = host.strip_prefix("*.").unwrap_or(host).split('.').all(is_label);
+    let is_name = host.trim_prefix("*.").split('.').all(is_label);
     match is_name || host.parse::<std::net::IpAddr>().is_ok() {
         true => Ok(host.to_owned()),
         false => Err(format!("{text:?} has no host name or IP address")),

@@ -131,6 +131,8 @@ fn listed(ids: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use kv_client_core::internals::from_statuses;
     use kv_types::{NodeStatus, Role, StorageState};
 
@@ -156,15 +158,16 @@ mod tests {
         let behind = cluster([Some(900), Some(900), Some(400), Some(900)]);
         let reason = "node 3 lacks 500 entries; try again soon".to_owned();
         assert_eq!(without(&behind, 2, 900), Verdict::Unsafe(reason));
-        assert!(
-            matches!(without(&behind, 3, 900), Verdict::Safe(_)),
+        assert_matches!(
+            without(&behind, 3, 900),
+            Verdict::Safe(_),
             "the lagging node is not needed"
         );
 
         let unhealthy = cluster([Some(900), Some(900), Some(900), None]);
         let reason = "node 4 does not answer: start it first".to_owned();
         assert_eq!(without(&unhealthy, 2, 900), Verdict::Unsafe(reason));
-        assert!(matches!(without(&unhealthy, 4, 900), Verdict::Safe(_)), "it is already down");
+        assert_matches!(without(&unhealthy, 4, 900), Verdict::Safe(_), "it is already down");
     }
 
     #[test]

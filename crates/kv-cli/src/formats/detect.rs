@@ -125,7 +125,7 @@ fn apparent_format(head: &[u8]) -> Option<FileFormat> {
 /// Returns what follows the last dot in a file's name, in lower case, and ignoring `.zst`.
 fn extension(path: &Path) -> String {
     let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
-    let name = name.strip_suffix(".zst").unwrap_or(&name);
+    let name = name.trim_suffix(".zst");
     name.rsplit_once('.').map_or("", |(_, extension)| extension).to_owned()
 }
 

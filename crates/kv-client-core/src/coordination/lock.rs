@@ -9,7 +9,6 @@
 //! lease to expire.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::future::{pending, ready};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -179,7 +178,7 @@ impl Lock {
     /// # Errors
     /// Any write error.
     pub async fn acquire(self) -> Result<LockGuard> {
-        match self.acquire_unless(pending::<Infallible>(), |_before| ()).await? {
+        match self.acquire_unless(pending::<!>(), |_before| ()).await? {
             Ok(guard) => Ok(guard),
             Err(never) => match never {},
         }

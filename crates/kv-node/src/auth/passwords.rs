@@ -192,7 +192,7 @@ impl std::fmt::Debug for Verified {
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
+    use std::{assert_matches, pin::pin};
 
     use futures::{FutureExt as _, poll};
 
@@ -236,6 +236,6 @@ mod tests {
             passwords.throttle.lock().record_failure(source.clone(), Instant::now().into_std());
         }
         drop(busy);
-        assert!(matches!(queued.await, Err(Fault::LoginRefused { retry_after_ms: 1.., .. })));
+        assert_matches!(queued.await, Err(Fault::LoginRefused { retry_after_ms: 1.., .. }));
     }
 }

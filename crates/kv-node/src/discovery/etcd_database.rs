@@ -228,6 +228,8 @@ impl EtcdDatabase {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::discovery::EtcdOrigin;
 
@@ -319,10 +321,10 @@ mod tests {
         let (same, other, empty) =
             (|| vacant(Some(restored(7))), vacant(Some(restored(8))), || vacant(None));
         let with = |others| choose(&restored(7), others).unwrap();
-        assert!(matches!(with([same(), same()]), Choice::Convert { is_complete: true, .. }));
-        assert!(matches!(with([same(), empty()]), Choice::Convert { is_complete: true, .. }));
-        assert!(matches!(with([same(), None]), Choice::Convert { is_complete: false, .. }));
-        assert!(matches!(with([empty(), None]), Choice::Wait(_)));
+        assert_matches!(with([same(), same()]), Choice::Convert { is_complete: true, .. });
+        assert_matches!(with([same(), empty()]), Choice::Convert { is_complete: true, .. });
+        assert_matches!(with([same(), None]), Choice::Convert { is_complete: false, .. });
+        assert_matches!(with([empty(), None]), Choice::Wait(_));
         // As after `migrate back` on this member alone.
         let serving = || Some(Reply::Member(founded_on(&stopped(5, 5))));
         for (others, remedy) in [
@@ -330,10 +332,7 @@ mod tests {
             ([same(), other], DIFFERENT),
             ([serving(), serving()], SERVING),
         ] {
-            assert!(
-                matches!(with(others), Choice::Conflict(it) if it.ends_with(remedy)),
-                "{remedy}"
-            );
+            assert_matches!(with(others), Choice::Conflict(it) if it.ends_with(remedy), "{remedy}");
         }
     }
 
@@ -344,18 +343,14 @@ mod tests {
         };
         let (mut swapped, restore) = (founded_on(&stopped(5, 5)), founded_on(&restored(5)));
         assert_ne!(swapped.cluster_id, founded_on(&stopped(4, 4)).cluster_id);
-        assert!(matches!(join(stopped(5, 6), &swapped), Ok(Choice::Convert { .. })));
-        assert!(matches!(join(restored(5), &restore), Ok(Choice::Convert { .. })));
-        assert!(
-            matches!(join(stopped(4, 5), &swapped), Ok(Choice::Receive(it)) if it.founders.is_none())
-        );
+        assert_matches!(join(stopped(5, 6), &swapped), Ok(Choice::Convert { .. }));
+        assert_matches!(join(restored(5), &restore), Ok(Choice::Convert { .. }));
+        assert_matches!(join(stopped(4, 5), &swapped), Ok(Choice::Receive(it)) if it.founders.is_none());
         // A change of users does not advance the revision.
         let mut newer = stopped(6, 6);
         newer.import.revision = 5;
         for (ours, view) in [(newer, &swapped), (restored(4), &restore)] {
-            assert!(
-                matches!(join(ours, view), Ok(Choice::Conflict(it)) if it.ends_with(REPLACE_THIS))
-            );
+            assert_matches!(join(ours, view), Ok(Choice::Conflict(it)) if it.ends_with(REPLACE_THIS));
         }
         swapped.started.extend(swapped.membership.nodes().keys());
         assert!(join(stopped(5, 5), &swapped).unwrap_err().contains("already been bootstrapped"));

@@ -2,7 +2,7 @@
 //!
 //! The calls travel on a connection of their own, with the purpose `Discovery` and the node's ids in the handshake.
 
-use std::{collections::BTreeMap, convert::Infallible, io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use crossbeam_channel::{Receiver, Sender};
 use kv_net::{Connector, Io, first_success};
@@ -278,7 +278,7 @@ impl Caller {
                 sleep(pause.ok_or(io::ErrorKind::Interrupted)?).await;
             }
         };
-        let Err(error): io::Result<Infallible> = calls.await;
+        let Err(error): io::Result<!> = calls.await;
         error
     }
 

@@ -116,6 +116,8 @@ impl ForwardedWrites {
 #[cfg(test)]
 mod tests {
 
+    use std::assert_matches;
+
     use bytes::BytesMut;
     use kv_types::{Condition, Fault, Response, SessionTag, WriteOperation, WriteRequest};
     use raft_core::{LogIndex, LogPos, Term};
@@ -177,6 +179,6 @@ mod tests {
         drop(fourth);
         let answers = batch.wait_until(Instant::now()).await;
         assert_eq!(answers[..3], [written(1), written(2), timeout].map(Some));
-        assert!(matches!(answers[3], Some(Err(Fault::OutcomeUnknown { .. }))));
+        assert_matches!(answers[3], Some(Err(Fault::OutcomeUnknown { .. })));
     }
 }

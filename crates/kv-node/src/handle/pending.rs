@@ -196,7 +196,7 @@ impl Batch {
             && !bill.try_grow(bytes)
         {
             let withheld = withhold(node, response).filter(|_| !is_read);
-            bill.unpaid = Some(bytes).filter(|_| withheld.is_none());
+            bill.unpaid = withheld.is_none().then_some(bytes);
             return withheld.map(Success::Withheld).ok_or(Overload::ResponseMemory.at(node));
         }
         Ok(success)
@@ -518,6 +518,8 @@ impl Waiter {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn block_on<F: Future>(future: F) -> F::Output {
@@ -546,7 +548,7 @@ mod tests {
         let answers = block_on(batch.wait_until(Instant::now() + Duration::from_secs(60)));
         filler.join().expect("no panic");
         assert_eq!(answers[0], Some(written(0)));
-        assert!(matches!(answers[1], Some(Err(Fault::OutcomeUnknown { node: 3, .. }))));
+        assert_matches!(answers[1], Some(Err(Fault::OutcomeUnknown { node: 3, .. })));
         assert_eq!(answers[2], Some(written(2)));
     }
 

@@ -84,7 +84,7 @@ pub async fn usage(monitor: &Arc<Monitor>, viewer: Option<&str>) -> Result<Vec<L
         }
         let (used, user) =
             highest.remove(&(limit.subject.clone(), limit.resource)).unwrap_or_default();
-        let user = Some(user).filter(|_| used > 0 && limit.subject == Subject::EveryUser);
+        let user = (used > 0 && limit.subject == Subject::EveryUser).then_some(user);
         LimitUse { limit, used: Some(used), user }
     };
     Ok(limits.into_iter().map(complete).collect())

@@ -123,6 +123,8 @@ impl PeerPins {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use lsm_store::vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, MemVfs, OpSet};
 
     use super::*;
@@ -143,10 +145,7 @@ mod tests {
         let pins = open(&vfs);
         pins.check_peer(two, 0xa).unwrap();
         let error = pins.check_peer(three, 0xc).unwrap_err();
-        assert!(
-            matches!(error, PeerRefused::OtherStorage { node, shown: 0xc, pinned: 0xb } if node == three),
-            "{error}"
-        );
+        assert_matches!(error, PeerRefused::OtherStorage { node, shown: 0xc, pinned: 0xb } if node == three, "{error}");
     }
 
     #[test]

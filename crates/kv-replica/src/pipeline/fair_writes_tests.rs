@@ -1,6 +1,6 @@
 //! [`FairWrites`] in front of a model of the log: one server with a fixed speed, followed by a fixed delay.
 
-use std::collections::VecDeque;
+use std::{assert_matches, collections::VecDeque};
 
 use super::*;
 
@@ -219,7 +219,7 @@ fn patient_write_does_not_extend_the_wait_of_those_behind_it() {
         drop(offer(&mut writes, connection, 1 << 20));
     }
     let claim = Claim::new(Writer { user: NOBODY, connection: 1 }, 10, 0);
-    assert!(matches!(writes.offer(NOW, claim, TIMEOUT / 10, 0), Offered::Queued(_)));
+    assert_matches!(writes.offer(NOW, claim, TIMEOUT / 10, 0), Offered::Queued(_));
     let end = NOW.after(TIMEOUT / 40);
     let released = Vec::from_iter(writes.release_overdue(end, end).into_iter().map(|it| it.1));
     assert!(released.ends_with(&[1, 0]) && !released.contains(&2), "{released:?}");

@@ -1,5 +1,7 @@
 //! The order in which [`RateQueue`] releases requests.
 
+use std::assert_matches;
+
 use super::*;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -67,7 +69,7 @@ fn heartbeat_passes_many_busy_connections() {
         queue.release(at(ms), |it| due.push(it));
     }
     let heartbeat = request(HEARTBEAT, 10);
-    assert!(matches!(queue.offer(at(20_000), heartbeat, || heartbeat), Verdict::Wait(..)));
+    assert_matches!(queue.offer(at(20_000), heartbeat, || heartbeat), Verdict::Wait(..));
     let mut first = None;
     queue.release(at(20_100), |it| first = first.or(Some(it.connection)));
     assert_eq!(first, Some(HEARTBEAT));
@@ -90,7 +92,7 @@ fn debt_of_a_large_request_stalls_no_other_connection() {
         verdict
     };
     assert_eq!(offer(0, put(1, 10 << 20)), Verdict::Pass);
-    assert!(matches!(offer(0, put(1, 1_100 << 10)), Verdict::Wait(..)));
+    assert_matches!(offer(0, put(1, 1_100 << 10)), Verdict::Wait(..));
     // Its connection is never quiet for long enough to be prompt.
     (10..300).for_each(|step| {
         assert!(!matches!(offer(step * 100, put(2, 30 << 10)), Verdict::Refuse(_)))

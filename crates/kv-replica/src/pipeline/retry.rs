@@ -163,6 +163,8 @@ const fn claims_no_effect(error: &Fault) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use kv_state::Author;
     use kv_types::{SessionTag, WriteOperation, WriteRequest};
 
@@ -231,10 +233,10 @@ mod tests {
                 RETRY
             );
             let decision = retries.decide(&attempt, Some(Err(error)));
-            assert!(matches!(
+            assert_matches!(
                 decision,
                 Decision::Respond(Err(Fault::OutcomeUnknown { node: 1, .. }))
-            ));
+            );
         }
     }
 }

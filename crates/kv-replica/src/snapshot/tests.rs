@@ -1,6 +1,6 @@
 //! Tests of snapshot transfer between two engines on one simulated disk.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{assert_matches, path::Path, sync::Arc, time::Duration};
 
 use kv_state::{DATA, LiveStore, StoreHome, partitions};
 use kv_types::{SnapshotAsk, SnapshotPart, SnapshotRefusal};
@@ -158,7 +158,7 @@ fn damaged_tables_and_chunks_are_rejected() {
     assert!(reason.contains("/snapshot/1/sst/"), "names the file: {reason}");
     assert!(!sender.now().damage().unwrap().is_empty(), "the engine knows");
     let again = ask(&mut source, SnapshotAsk::Describe { at_least: LogIndex(1), begun: None });
-    assert!(matches!(again, Err(SnapshotRefusal::NotNow { .. })), "{again:?}");
+    assert_matches!(again, Err(SnapshotRefusal::NotNow { .. }));
     assert_eq!(source.deadline(), None, "no checkpoint is made of a damaged engine");
 }
 
@@ -247,7 +247,7 @@ fn receiver_keeps_what_a_newer_checkpoint_contains() {
     let mut it = HalfWay::new();
     // The sender restarts.
     it.source = source(&it.sender);
-    assert!(matches!(it.finish(), SnapshotNews::Failed { .. }), "the checkpoint is gone");
+    assert_matches!(it.finish(), SnapshotNews::Failed { .. }, "the checkpoint is gone");
     it.next = it.receiver.handle(job(2));
     let SnapshotNews::Staged { bytes, .. } = it.finish() else { panic!("not staged") };
     assert!((140 << 10..180 << 10).contains(&bytes), "{bytes} bytes for a table and a half");
@@ -259,7 +259,7 @@ fn finished_transfer_releases_its_checkpoint() {
     let mut it = HalfWay::new();
     let soon = NOW.after(Duration::from_secs(15));
     it.source.expire(soon);
-    assert!(matches!(it.finish(), SnapshotNews::Staged { .. }), "an interrupted one is kept");
+    assert_matches!(it.finish(), SnapshotNews::Staged { .. }, "an interrupted one is kept");
     it.source.expire(soon);
     assert!(!it.has_checkpoint());
 }

@@ -1,6 +1,7 @@
 //! Corrupted files: a node sets them aside and recovers from its peers, without ever returning wrong data.
 
 use std::{
+    assert_matches,
     collections::BTreeMap,
     path::{Path, PathBuf},
 };
@@ -358,7 +359,7 @@ fn corrupt_log_without_ballot_fails_startup() {
     vfs.unlink(&ballot).unwrap();
     vfs.flip(&files_of(&vfs, LOG)[0], 2000, 1).unwrap();
     let error = cluster.start(2).unwrap_err();
-    assert!(matches!(error, OpenError::BallotLost { .. }), "{error}");
+    assert_matches!(error, OpenError::BallotLost { .. }, "{error}");
     let text = error.to_string();
     for part in [
         ".wal is damaged at byte",
@@ -401,7 +402,7 @@ fn only_voter_keeps_its_only_copy() {
         };
         cluster.node(1).vfs = disk.clone();
         let error = cluster.start(1).unwrap_err();
-        assert!(matches!(error, OpenError::OnlyCopy { .. }), "{part}: {error}");
+        assert_matches!(error, OpenError::OnlyCopy { .. }, "{part}: {error}");
         let text = error.to_string();
         assert!(text.contains(file.to_str().unwrap()), "{part}: names the file: {text}");
         assert!(text.contains("at byte") && text.contains("lsmctl repair /data/store"), "{text}");

@@ -1,7 +1,7 @@
 //! Damage on several nodes at once: the cluster recovers whenever everything has an intact copy somewhere, and loses
 //! nothing more if it does not.
 
-use std::{path::Path, sync::Arc};
+use std::{assert_matches, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use kv_replica::{ConsensusInput, ReplicaConfig, ReplicaFailure};
@@ -91,8 +91,9 @@ fn run_until(cluster: &mut Cluster, ms: u64, done: impl Fn(&Cluster) -> bool) ->
         let stopped = cluster.nodes.values().filter(|node| node.failure.is_some());
         for id in stopped.map(|node| node.id).collect::<Vec<_>>() {
             let failure = cluster.node(id).failure.clone();
-            assert!(
-                matches!(failure, Some(ReplicaFailure::Damaged { .. })),
+            assert_matches!(
+                failure,
+                Some(ReplicaFailure::Damaged { .. }),
                 "node {id}: {failure:?}"
             );
             cluster.crash(id, CrashPolicy::KEEP_ALL);
@@ -341,7 +342,7 @@ fn keys_without_a_copy_are_named_and_can_be_given_up() {
         kv_replica::recover(&vfs, from, to, 1).unwrap_err();
         let (recovery, lost) =
             kv_replica::recover_readable(&vfs, from, to, 1, std::time::Duration::ZERO).unwrap();
-        assert!(matches!(&*lost, [lost] if lost.range().contains(b"key-060")), "{lost:?}");
+        assert_matches!(&*lost, [lost] if lost.range().contains(b"key-060"));
         assert!(recovery.revision > KEYS + 2, "{recovery:?}");
         cluster.start(1).expect("the old directory still works");
     }

@@ -1,5 +1,7 @@
 //! Full and stalled disks.
 
+use std::assert_matches;
+
 use kv_replica::{ConsensusInput, DiskReport, Proposal, ReplicaConfig};
 use kv_types::{KeyRange, Response, WireError, WriteOperation, WriteRequest};
 use lsm_store::vfs::{CrashPolicy, MemVfs};
@@ -148,7 +150,7 @@ fn cluster_with_full_disks_elects_and_serves_reads() {
     let second = cluster.await_leader();
     assert_ne!(second, first);
     let refused = cluster.write(second, &put("a", "2"));
-    assert!(matches!(refused, Err(WireError::NoSpace { .. })), "{refused:?}");
+    assert_matches!(refused, Err(WireError::NoSpace { .. }));
     assert!(cluster.read(second, "a").unwrap().is_some(), "the first entry of its term is taken");
 }
 
@@ -186,9 +188,9 @@ fn full_disk_accepts_deletes() {
         let range = KeyRange { start: "a".into(), end: None };
         let operation = WriteOperation::DeleteRange { range };
         let deleted = cluster.write(leader, &WriteRequest { tag: None, operation });
-        assert!(matches!(deleted, Ok(Response::Deleted { count: 1, .. })), "{deleted:?}");
+        assert_matches!(deleted, Ok(Response::Deleted { count: 1, .. }));
         let refused = cluster.write(leader, &put("a", "2"));
-        assert!(matches!(refused, Err(WireError::NoSpace { .. })), "{refused:?}");
+        assert_matches!(refused, Err(WireError::NoSpace { .. }));
         assert!(cluster.content(leader).is_empty(), "it was deleted");
     }
 }
@@ -206,7 +208,7 @@ fn leader_rejects_writes_while_quorum_is_full() {
     cluster.crash(other, CrashPolicy::LOSE_UNSYNCED);
     cluster.run(1_000);
     let refused = cluster.write(leader, &put("a", "2"));
-    assert!(matches!(refused, Err(WireError::NoSpace { node, .. }) if node == full), "{refused:?}");
+    assert_matches!(refused, Err(WireError::NoSpace { node, .. }) if node == full);
     cluster.write(leader, &register()).expect("a new session");
     // The report expires.
     cluster.run(5_000);

@@ -1,7 +1,7 @@
 //! Feature levels: raised while the cluster serves, preserved across crashes and snapshots, and rejected by builds
 //! that do not support them. Older and newer builds are simulated by changing the newest supported level.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{assert_matches, collections::BTreeMap, path::Path};
 
 use bytes::Bytes;
 use kv_replica::{ConsensusInput, PeerProgram, ReplicaFailure};
@@ -76,11 +76,11 @@ fn level_gates_new_commands() {
     let mut cluster = Cluster::new(3, 1);
     let leader = cluster.await_leader();
     let refused = cluster.write(leader, &update("a", "1"));
-    assert!(matches!(refused, Err(WireError::Unsupported { .. })), "{refused:?}");
+    assert_matches!(refused, Err(WireError::Unsupported { .. }));
     assert_eq!(raised(cluster.raise(2)), 2);
     written(cluster.write(leader, &update("a", "1")));
     let again = cluster.raise(2);
-    assert!(matches!(again, Err(WireError::ChangeRefused { .. })), "nothing is logged: {again:?}");
+    assert_matches!(again, Err(WireError::ChangeRefused { .. }), "nothing is logged: {again:?}");
     cluster.run(200);
     for id in 1..=3 {
         assert_eq!(cluster.status(id).applied.level, Level::TWO, "node {id}");
@@ -187,7 +187,7 @@ fn older_build_stops_without_data_loss() {
     let stopped = cluster.run_until(3_000, |cluster| cluster.nodes[&old].failure.is_some());
     assert!(stopped, "the older build kept running");
     let failure = cluster.node(old).failure.clone().unwrap();
-    assert!(matches!(failure, ReplicaFailure::Apply { .. }), "{failure:?}");
+    assert_matches!(failure, ReplicaFailure::Apply { .. });
     let text = failure.to_string();
     assert!(text.ends_with("start the newer program"), "{text}");
     cluster.crash(old, CrashPolicy::LOSE_UNSYNCED);

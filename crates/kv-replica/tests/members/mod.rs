@@ -1,6 +1,6 @@
 //! Membership changes, leadership transfers, and recovery from a lost majority.
 
-use std::{path::Path, sync::Arc};
+use std::{assert_matches, path::Path, sync::Arc};
 
 use kv_replica::{ConsensusInput, RecoverError, Recovery, ReplicaFailure, recover};
 use kv_state::jobs::Answer;
@@ -82,7 +82,7 @@ fn cluster_grows_and_replaces_all_nodes() {
             let result = cluster.run_until(3_000, |cluster| cluster.nodes[&old].failure.is_some());
             assert!(result, "seed {seed}: node {old} did not learn of its removal");
             let failure = cluster.node(old).failure.clone();
-            assert!(matches!(failure, Some(ReplicaFailure::Removed { .. })), "{failure:?}");
+            assert_matches!(failure, Some(ReplicaFailure::Removed { .. }));
             cluster.crash(old, CrashPolicy::LOSE_UNSYNCED);
         }
         let leader = cluster.await_leader();
@@ -153,7 +153,7 @@ fn refused_changes_state_the_reason() {
     let result = refusal(cluster.change(leader, NodeChange::Remove(node_id(dead))));
     assert_eq!(result.0, format!("node {dead} is no member"));
     let hint = cluster.change(healthy, add(5));
-    assert!(matches!(hint, Err(WireError::NotLeader { hint: Some(_), .. })), "{hint:?}");
+    assert_matches!(hint, Err(WireError::NotLeader { hint: Some(_), .. }));
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn partition_during_change_reports_unknown_outcome() {
     }
     let token = cluster.propose_change(leader, add(4));
     let result = cluster.await_response(token);
-    assert!(matches!(result, Err(WireError::OutcomeUnknown { .. })), "{result:?}");
+    assert_matches!(result, Err(WireError::OutcomeUnknown { .. }));
     let effective = |cluster: &Cluster| cluster.nodes[&leader].memberships.last().cloned().unwrap();
     assert!(!effective(&cluster).is_committed, "a change takes effect when it is appended");
     assert!(effective(&cluster).membership.contains(node_id(4)), "{:?}", effective(&cluster));
@@ -186,7 +186,7 @@ fn leadership_transfers_on_request_and_removal() {
     cluster.run(200);
     let second = first % 3 + 1;
     let result = cluster.transfer(first, Some(second));
-    assert!(matches!(result, Ok(Response::Admin(AdminResponse::HandedOver { .. }))), "{result:?}");
+    assert_matches!(result, Ok(Response::Admin(AdminResponse::HandedOver { .. })));
     assert!(cluster.run_until(100, |cluster| cluster.leader() == Some(second)), "it leads");
     let elections = cluster.status(second).elections;
     cluster.run(200);
@@ -290,7 +290,7 @@ fn recovery_creates_cluster_with_all_data() {
         let recovery = recover_on(&disk, "/new").unwrap();
         assert!(recovery.uncertain > 0 && recovery.was_whole, "seed {seed}: {recovery:?}");
         let exists = recover_on(&disk, "/new").unwrap_err();
-        assert!(matches!(exists, RecoverError::Exists { .. }), "{exists}");
+        assert_matches!(exists, RecoverError::Exists { .. }, "{exists}");
         // Simulate a freshly mounted file system.
         disk.create_dir_all(Path::new("/mounted/lost+found")).unwrap();
         recover_on(&disk, "/mounted").unwrap();

@@ -1,6 +1,6 @@
 //! New incarnations: a recovery in place that is interrupted at every write, and the election after an import.
 
-use std::{path::Path, sync::Arc};
+use std::{assert_matches, path::Path, sync::Arc};
 
 use kv_replica::{ConsensusInput, Proposal, finish_recovery_in_place, recover_in_place};
 use kv_state::{Author, SUPERUSER, command, identity::Identity, level::Level};
@@ -73,7 +73,7 @@ fn write_after_a_new_incarnation_stays_out_of_the_term_that_it_ends() {
     cluster.run(1);
     (cluster.node(1).stalls, cluster.node(1).applies_nothing) = (false, false);
     let response = cluster.await_response(write);
-    assert!(matches!(response, Ok(_) | Err(WireError::NoLeader { .. })), "{response:?}");
+    assert_matches!(response, Ok(_) | Err(WireError::NoLeader { .. }));
     cluster.await_leader();
     assert!(cluster.status(1).term.0 > 1 << 30);
 }

@@ -146,8 +146,8 @@ fn failing_tests(mutant: Option<&str>) -> Vec<String> {
         .output()
         .expect("cargo starts");
     let text = String::from_utf8_lossy(&output.stdout);
-    let failed = text.lines().filter_map(|line| {
-        line.strip_prefix("test ")?.strip_suffix(" ... FAILED").map(str::to_owned)
-    });
+    let failed = text
+        .lines()
+        .filter_map(|line| line.strip_circumfix("test ", " ... FAILED").map(str::to_owned));
     failed.collect()
 }

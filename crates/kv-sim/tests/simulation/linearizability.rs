@@ -2,6 +2,8 @@
 //!
 //! Handwritten histories cover each kind of violation. Small random ones are compared with a brute-force checker.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use kv_sim::history::{ClientId, History, Moment, Operation, OperationId, Outcome};
 use kv_sim::linearizability::{Checked, Violation, check};
@@ -113,7 +115,7 @@ fn a_stale_read_fails() {
     call(&mut history, put("k", "1"), written(1));
     call(&mut history, put("k", "2"), written(2));
     call(&mut history, get("k"), value(1, Some(held("k", "1", 1, 1, 1))));
-    assert!(matches!(violation(&history), Violation::RealTime { .. }), "{}", violation(&history));
+    assert_matches!(violation(&history), Violation::RealTime { .. }, "{}", violation(&history));
 }
 
 #[test]
@@ -122,8 +124,9 @@ fn a_stale_read_that_claims_a_fresh_revision_fails() {
     call(&mut history, put("k", "1"), written(1));
     call(&mut history, put("k", "2"), written(2));
     call(&mut history, get("k"), value(2, Some(held("k", "1", 1, 1, 1))));
-    assert!(
-        matches!(violation(&history), Violation::NotLinearizable { .. }),
+    assert_matches!(
+        violation(&history),
+        Violation::NotLinearizable { .. },
         "{}",
         violation(&history)
     );
@@ -150,8 +153,9 @@ fn a_lost_update_fails() {
     let b = history.invoke(B, put_if("k", "b", Condition::Revision(1)));
     history.answer(a, written(2));
     history.answer(b, written(3));
-    assert!(
-        matches!(violation(&history), Violation::NotLinearizable { .. }),
+    assert_matches!(
+        violation(&history),
+        Violation::NotLinearizable { .. },
         "{}",
         violation(&history)
     );
@@ -163,8 +167,9 @@ fn an_acknowledged_write_that_is_gone_fails() {
     call(&mut history, put("k", "1"), written(1));
     call(&mut history, put("k", "2"), written(2));
     call(&mut history, get("k"), value(3, Some(held("k", "1", 1, 1, 1))));
-    assert!(
-        matches!(violation(&history), Violation::NotLinearizable { .. }),
+    assert_matches!(
+        violation(&history),
+        Violation::NotLinearizable { .. },
         "{}",
         violation(&history)
     );
@@ -176,11 +181,7 @@ fn a_write_that_applies_twice_fails() {
     call(&mut history, put("k", "1"), written(1));
     call(&mut history, put("k", "2"), written(2));
     call(&mut history, get("k"), value(3, Some(held("k", "1", 1, 3, 3))));
-    assert!(
-        matches!(violation(&history), Violation::AppliedTwice { .. }),
-        "{}",
-        violation(&history)
-    );
+    assert_matches!(violation(&history), Violation::AppliedTwice { .. }, "{}", violation(&history));
 }
 
 #[test]
@@ -191,11 +192,7 @@ fn an_unknown_write_that_applies_twice_fails() {
     call(&mut history, get("k"), value(1, Some(held("k", "lost", 1, 1, 1))));
     call(&mut history, put("k", "1"), written(2));
     call(&mut history, get("k"), value(3, Some(held("k", "lost", 1, 3, 3))));
-    assert!(
-        matches!(violation(&history), Violation::AppliedTwice { .. }),
-        "{}",
-        violation(&history)
-    );
+    assert_matches!(violation(&history), Violation::AppliedTwice { .. }, "{}", violation(&history));
 }
 
 #[test]
@@ -204,8 +201,9 @@ fn a_double_application_that_only_the_version_shows_fails() {
     call(&mut history, put("k", "1"), written(1));
     call(&mut history, put("k", "2"), written(3));
     call(&mut history, get("k"), value(3, Some(held("k", "2", 1, 3, 3))));
-    assert!(
-        matches!(violation(&history), Violation::NotLinearizable { .. }),
+    assert_matches!(
+        violation(&history),
+        Violation::NotLinearizable { .. },
         "{}",
         violation(&history)
     );
@@ -217,8 +215,9 @@ fn a_resurrected_delete_fails() {
     call(&mut history, put("k", "1"), written(1));
     call(&mut history, delete("k"), deleted(2, 1));
     call(&mut history, get("k"), value(2, Some(held("k", "1", 1, 1, 1))));
-    assert!(
-        matches!(violation(&history), Violation::NotLinearizable { .. }),
+    assert_matches!(
+        violation(&history),
+        Violation::NotLinearizable { .. },
         "{}",
         violation(&history)
     );
@@ -303,7 +302,7 @@ fn a_refusal_must_agree_with_its_condition() {
     let current = Some(held("k", "1", 1, 1, 1));
     let request = put_if("k", "2", Condition::Value("1".into()));
     call(&mut history, request, Response::Refused { revision: 1, current });
-    assert!(matches!(violation(&history), Violation::Nonsense { .. }), "{}", violation(&history));
+    assert_matches!(violation(&history), Violation::Nonsense { .. }, "{}", violation(&history));
 }
 
 #[test]
@@ -313,8 +312,9 @@ fn two_writes_with_one_revision_fail() {
     let b = history.invoke(B, put("b", "1"));
     history.answer(a, written(1));
     history.answer(b, written(1));
-    assert!(
-        matches!(violation(&history), Violation::SameRevision { revision: 1, .. }),
+    assert_matches!(
+        violation(&history),
+        Violation::SameRevision { revision: 1, .. },
         "{}",
         violation(&history)
     );
@@ -326,7 +326,7 @@ fn reads_of_two_keys_that_contradict_real_time_fail() {
     call(&mut history, put("a", "1"), written(1));
     call(&mut history, put("b", "1"), written(2));
     call(&mut history, get("a"), value(1, Some(held("a", "1", 1, 1, 1))));
-    assert!(matches!(violation(&history), Violation::RealTime { .. }), "{}", violation(&history));
+    assert_matches!(violation(&history), Violation::RealTime { .. }, "{}", violation(&history));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! Each drives a simulated cluster and ends with the quiet phase, which requires that the cluster recovers, the members
 //! converge, no acknowledged write is lost, and the history is linearizable. `raft-core/PITFALLS.md` lists them all.
 
-use std::path::PathBuf;
+use std::{assert_matches, path::PathBuf};
 
 use kv_sim::history::ClientId;
 use kv_sim::sim::plan::{Plan, Span};
@@ -182,7 +182,7 @@ fn repaired_node_votes_again() {
     world.record_damage(follower);
     world.start(follower);
     let status = world.status(follower).expect("the ballot stands beside the log");
-    assert!(matches!(status.quarantine, Some(Quarantine::After(_))), "{:?}", status.quarantine);
+    assert_matches!(status.quarantine, Some(Quarantine::After(_)), "{:?}", status.quarantine);
     let is_whole = |world: &World| world.status(follower).is_some_and(|status| status.is_whole);
     assert!(world.run_until(5 * SECOND, is_whole), "it does not know that it has everything");
     assert_eq!(world.leader(), Some(leader), "the leader is unchanged");
@@ -314,7 +314,7 @@ fn single_node_reads_are_fresh_after_restart() {
         for round in 0..5 {
             let value = format!("value-{round}");
             let written = world.execute(0, &put("key", &value), SECOND);
-            assert!(matches!(written, Some(Response::Written { .. })), "{written:?}");
+            assert_matches!(written, Some(Response::Written { .. }));
             world.crash(0, policy);
             world.start(0);
             assert_value(world.execute(0, &get("key"), 5 * SECOND), &value);
@@ -361,7 +361,7 @@ fn retry_after_leader_loss_applies_once() {
                 other => assert!(world.now() < 10 * SECOND, "seed {seed}: {other:?}"),
             }
         };
-        assert!(matches!(first, Response::Written { previous: None, .. }), "{first:?}");
+        assert_matches!(first, Response::Written { previous: None, .. });
         world.history.answer(operation, first.clone());
         world.network_mut().heal();
         world.run_for(SECOND);

@@ -397,6 +397,8 @@ fn encode(session: &Session) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn tag(sequence: u64, lowest_unacknowledged: u64) -> SessionTag {
@@ -434,7 +436,7 @@ mod tests {
         assert_eq!(table.check(tag(2, 1), NOBODY, 2_000), DedupResult::Repeat(second), "a retry");
         assert_eq!(table.check(tag(4, 3), NOBODY, 2_000), DedupResult::New, "acknowledges 1 and 2");
         let retry = table.check(tag(2, 1), NOBODY, 2_000);
-        assert!(matches!(retry, DedupResult::OutOfOrder(_)), "an acknowledged one: {retry:?}");
+        assert_matches!(retry, DedupResult::OutOfOrder(_), "an acknowledged one: {retry:?}");
         assert_eq!(
             table.check(tag(3, 1), NOBODY, 2_000),
             DedupResult::Repeat(Reply::Written { revision: 3 }),
@@ -447,8 +449,9 @@ mod tests {
         let mut table = table();
         assert_eq!(table.check(tag(1024, 1), NOBODY, 0), DedupResult::New, "the last that fits");
         let changes = table.changes();
-        assert!(
-            matches!(table.check(tag(1025, 1), NOBODY, 0), DedupResult::OutOfOrder(_)),
+        assert_matches!(
+            table.check(tag(1025, 1), NOBODY, 0),
+            DedupResult::OutOfOrder(_),
             "one more"
         );
         assert_eq!(table.changes(), changes, "a refusal changes nothing");

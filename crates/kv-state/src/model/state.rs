@@ -180,7 +180,7 @@ impl State {
         let StateChange { outcome, revision, count, create_revision, version, others } = *change;
         let body_hash = xxh3_64_with_seed(body, self.hash);
         let mut bytes = [0; 64];
-        for (slot, number) in bytes.chunks_exact_mut(8).zip([
+        for (slot, number) in bytes.as_chunks_mut::<8>().0.iter_mut().zip([
             body_hash,
             index.0,
             outcome,

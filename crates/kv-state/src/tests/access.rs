@@ -1,5 +1,7 @@
 //! Authorization at apply time, when permissions may have changed since a command was accepted.
 
+use std::assert_matches;
+
 use kv_types::{AccessChange, Permission, RESTORE_MARKER, ROOT, Redacted, RestoreMode, Secret};
 
 use super::*;
@@ -119,7 +121,7 @@ fn denied_retry_reports_unknown_outcome() {
     assert_eq!(stolen, Err(WireError::SessionExpired { session }), "it belongs to ci");
     store.change(AccessChange::RemoveUser { user: "ci".to_owned() });
     let repeated = store.send(author, &request);
-    assert!(matches!(repeated, Err(WireError::OutcomeUnknown { .. })), "{repeated:?}");
+    assert_matches!(repeated, Err(WireError::OutcomeUnknown { .. }));
 }
 
 #[test]

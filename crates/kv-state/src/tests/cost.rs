@@ -1,6 +1,6 @@
 //! Limits on the work and the response of one command.
 
-use std::cell::Cell;
+use std::{assert_matches, cell::Cell};
 
 use super::*;
 use crate::{
@@ -59,7 +59,7 @@ impl Node {
 
     fn admits(&self, operation: WriteOperation) -> bool {
         let verdict = self.check(operation, BUDGET);
-        assert!(matches!(verdict, Ok(()) | Err(Fault::BadInput { .. })), "{verdict:?}");
+        assert_matches!(verdict, Ok(()) | Err(Fault::BadInput { .. }));
         verdict.is_ok()
     }
 }
@@ -179,10 +179,10 @@ fn a_transaction_whose_response_is_too_large_has_no_effect() {
         plain(keys().map(|key| TransactionOperation::Delete { key, return_previous: true })),
     ] {
         let verdict = node.check(drain.clone(), Budget::default());
-        assert!(matches!(verdict, Err(Fault::ResponseTooLarge { .. })), "{verdict:?}");
+        assert_matches!(verdict, Err(Fault::ResponseTooLarge { .. }));
         // As if the keys had been written after the leader's check.
         let applied = node.write(drain).map(drop);
-        assert!(matches!(applied, Err(WireError::TooLarge { .. })), "{applied:?}");
+        assert_matches!(applied, Err(WireError::TooLarge { .. }));
         assert_eq!(node.0.state.revision, revision);
     }
 }
@@ -193,7 +193,7 @@ fn below_level_4_a_logged_transaction_is_applied_whatever_its_response() {
     node.fill(17, 1 << 20, 0);
     let drain = [read(all(), Projection::KeyValues, None), OrderedOperation::Delete(all())];
     let error = node.write(ordered(drain)).map(drop).unwrap_err();
-    assert!(matches!(error.clone().into(), Fault::ResponseLost { revision: 3, .. }), "{error}");
+    assert_matches!(error.clone().into(), Fault::ResponseLost { revision: 3, .. }, "{error}");
     assert_eq!(node.0.state.revision, 3);
 }
 
@@ -314,7 +314,7 @@ fn response_is_charged_while_it_is_built() {
     ] {
         let txn = OrderedTransaction { then, ..OrderedTransaction::default() };
         let short = Account { free: 2 << 20, ..Account::default() };
-        assert!(matches!(read_on_account(&reader, &txn, &short), Err(Fault::Overloaded { .. })));
+        assert_matches!(read_on_account(&reader, &txn, &short), Err(Fault::Overloaded { .. }));
 
         let enough = Account { free: short.deferred.get(), ..Account::default() };
         let bytes = memory_bytes(&read_on_account(&reader, &txn, &enough).unwrap());

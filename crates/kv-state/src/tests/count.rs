@@ -1,5 +1,7 @@
 //! Counts equal a scan, and visit few keys once the census knows their range.
 
+use std::assert_matches;
+
 use lsm_store::perf;
 
 use super::log::{Log, write};
@@ -110,7 +112,7 @@ fn count_of_many_small_gaps_observes_its_deadline() {
 
     let now = std::time::Instant::now();
     let late = reader.count(&view, &all, None, Some(now));
-    assert!(matches!(late, Err(kv_types::Fault::Timeout { .. })), "{late:?}");
+    assert_matches!(late, Err(kv_types::Fault::Timeout { .. }));
     let deadline = now + std::time::Duration::from_secs(3600);
     assert_eq!(reader.count(&view, &all, None, Some(deadline)), Ok(3_600));
 }
@@ -141,7 +143,7 @@ fn snapshot_discards_the_census_and_the_counts_of_old_views() {
     new.apply();
     let at = new.applier.state.pos;
     stage(&mut new.applier, &old.applier);
-    assert!(matches!(old.applier.handle::<()>(ApplyJob::Adopt { at }).0, ApplyDone::Applied(_)));
+    assert_matches!(old.applier.handle::<()>(ApplyJob::Adopt { at }).0, ApplyDone::Applied(_));
     assert_eq!(reader.count(&view, &all, None, None), Ok(10));
     assert_eq!(count(&reader, &all, revision), 7);
     old.entries = new.entries;

@@ -1,5 +1,7 @@
 //! Digests are equal for equal rows, however they are stored, and differ for any other.
 
+use std::assert_matches;
+
 use lsm_store::{Op, PartitionId, Position, SequenceNumber, View};
 
 use super::*;
@@ -16,7 +18,7 @@ fn scan() -> RowScan {
 fn apply_all(applier: &mut Applier, entries: &[Entry]) {
     let job = ApplyJob::<()>::Entries { entries: entries.to_vec().into(), waiters: Vec::new() };
     let (done, _answers) = applier.handle(job);
-    assert!(matches!(done, ApplyDone::Applied(_)), "{done:?}");
+    assert_matches!(done, ApplyDone::Applied(_));
 }
 
 #[test]

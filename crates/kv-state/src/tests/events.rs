@@ -1,5 +1,7 @@
 //! Watch events are the same from the cache and from history, and survive a compaction.
 
+use std::assert_matches;
+
 use lsm_store::{Store, perf};
 
 use super::*;
@@ -216,8 +218,8 @@ fn a_pin_keeps_compacted_events_readable() {
     let changes = events(&reader, 4, Some(&pin)).unwrap();
     assert_eq!(keys(&changes), "azmbm");
     assert_eq!(changes.iter().filter(|it| it.previous.is_some()).count(), 4);
-    assert!(matches!(events(&reader, 3, Some(&pin)), Err(WireError::Compacted { .. })));
-    assert!(matches!(events(&reader, 4, None), Err(WireError::Compacted { .. })));
+    assert_matches!(events(&reader, 3, Some(&pin)), Err(WireError::Compacted { .. }));
+    assert_matches!(events(&reader, 4, None), Err(WireError::Compacted { .. }));
 }
 
 #[test]
@@ -277,10 +279,7 @@ fn historical_read_in_a_write_survives_compaction_in_its_batch() {
     let compact = untagged(WriteOperation::Compact { revision: 4 });
     let log = [put("a"), put("a"), untagged(WriteOperation::Ordered(transaction)), compact];
     let responses = apply(&mut open(&MemVfs::new(1), 1, 1 << 20), &log, 1, 4).unwrap();
-    assert!(
-        matches!(responses[2].1, Ok(Response::Transaction { revision: 4, .. })),
-        "{responses:?}"
-    );
+    assert_matches!(responses[2].1, Ok(Response::Transaction { revision: 4, .. }), "{responses:?}");
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! The limits on prefixes, against a scan and against a store without limits.
 
+use std::assert_matches;
+
 use kv_types::{Fault, Limit, LimitChange, Outcome, Resource, Subject};
 
 use super::{log::Log, *};
@@ -207,7 +209,7 @@ fn import_is_judged_by_its_final_state() {
         log::write(WriteOperation::Import(Import { after: 1, changes, revision: 9, oldest: 1 }))
     };
     let three = [("a1", true), ("a2", true), ("a3", true), ("a1", false)];
-    assert!(matches!(execute(&mut log, &import(&three[..3])), Err(Fault::LimitExceeded { .. })));
+    assert_matches!(execute(&mut log, &import(&three[..3])), Err(Fault::LimitExceeded { .. }));
     execute(&mut log, &import(&three)).unwrap();
     assert_eq!(log.apply().limits().unwrap(), [(limit(b"a", Resource::Keys, 2), Some(2))]);
 }
@@ -225,12 +227,12 @@ fn duplicate_of_a_refused_write_is_refused_although_there_is_room_again() {
     for key in ["a1", "a2"] {
         execute(&mut log, &log::put(key)).unwrap();
     }
-    assert!(matches!(execute(&mut log, &third), Err(Fault::LimitExceeded { .. })));
+    assert_matches!(execute(&mut log, &third), Err(Fault::LimitExceeded { .. }));
     execute(&mut log, &log::write(WriteOperation::DeleteRange { range: KeyRange::prefix("a") }))
         .unwrap();
     let (done, _) = log.applier.handle::<()>(ApplyJob::Flush);
-    assert!(matches!(done, ApplyDone::Applied(_)));
+    assert_matches!(done, ApplyDone::Applied(_));
     let mut log = log.restart(2);
-    assert!(matches!(execute(&mut log, &third), Err(Fault::LimitExceeded { .. })));
+    assert_matches!(execute(&mut log, &third), Err(Fault::LimitExceeded { .. }));
     assert_eq!(contents(&log.apply()), []);
 }

@@ -20,6 +20,7 @@ mod timeline;
 mod withheld;
 
 use std::{
+    assert_matches,
     collections::{BTreeMap, BTreeSet},
     path::Path,
     sync::Arc,
@@ -201,8 +202,9 @@ fn check_reads(generator: &mut Generator, reader: &StateReader, context: &str) {
         for after in [1, 812, oldest - 20_000, oldest - 2] {
             let (ranges, wait_ms) = (vec![everything.clone()], 0);
             let found = reader.changes(&WatchRequest { ranges, after, previous: false, wait_ms });
-            assert!(
-                matches!(found, Err(WireError::Compacted { .. })),
+            assert_matches!(
+                found,
+                Err(WireError::Compacted { .. }),
                 "an older watch fails, {context}: {found:?}"
             );
         }
@@ -368,7 +370,7 @@ fn unknown_command_version_stops_the_applier() {
             ApplyDone::Failed { reason: expected.to_owned() },
             "the failure is permanent"
         );
-        assert!(matches!(responses[..], [((), Err(WireError::Storage { .. }))]), "{responses:?}");
+        assert_matches!(responses[..], [((), Err(WireError::Storage { .. }))], "{responses:?}");
     }
     assert_eq!(applier.reader().applied().index, LogIndex(0), "nothing was applied");
 }
@@ -468,7 +470,7 @@ fn transaction_response_survives_compaction_in_same_run() {
     let Ok(Response::Transaction { revision: 3, result }) = &responses[1].1 else {
         panic!("{responses:?}")
     };
-    assert!(matches!(result.results[0], Response::Value { revision: 2, found: Some(_) }));
+    assert_matches!(result.results[0], Response::Value { revision: 2, found: Some(_) });
 }
 
 #[test]
@@ -556,7 +558,7 @@ fn an_import_keeps_revisions_versions_and_leases() {
     assert_eq!(get("a", Some(8)), value(8, Some(item(5, 1, 0))));
     assert_eq!(get("a", None), value(13, Some(item(9, 2, 7))));
     assert_eq!(get("b", Some(9)), value(9, None));
-    assert!(matches!(get("a", Some(3)), Err(WireError::Compacted { oldest: 4, .. })));
+    assert_matches!(get("a", Some(3)), Err(WireError::Compacted { oldest: 4, .. }));
 
     let revoked = apply(&mut applier, &log, 5, 1).unwrap();
     let expected = Response::Deleted { revision: 14, count: 1, previous: None };

@@ -1,5 +1,7 @@
 //! A response that is withheld can be built later, by any node.
 
+use std::assert_matches;
+
 use super::*;
 use crate::withheld::{rebuild, withhold};
 use kv_types::Fault;
@@ -51,5 +53,5 @@ fn missing_history_is_reported_as_an_applied_write() {
     let withheld = withhold(NODE, responses[1].1.as_ref().unwrap()).unwrap();
     let (reader, command) = (applier.reader(), command::encode(log[1].request.as_ref().unwrap()));
     let error = rebuild(withheld, command, &reader, reader.pin_history()).unwrap_err();
-    assert!(matches!(error, Fault::ResponseLost { revision: 3, .. }), "{error}");
+    assert_matches!(error, Fault::ResponseLost { revision: 3, .. }, "{error}");
 }

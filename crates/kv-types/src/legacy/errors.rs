@@ -121,7 +121,7 @@ impl From<WireError> for Fault {
 fn response_lost(node: u64, text: &str) -> Option<Fault> {
     let (revision, rest) = text.strip_prefix(APPLIED)?.split_once(' ')?;
     let revision = revision.trim_end_matches(',').parse().ok()?;
-    let reason = rest.strip_prefix("but ").unwrap_or(rest).to_owned();
+    let reason = rest.trim_prefix("but ").to_owned();
     Some(Fault::ResponseLost { node, revision, reason })
 }
 

@@ -1,5 +1,7 @@
 //! Each convention in both directions. `0.5.0.txt` holds the results as release 0.5.0 encodes them, and never changes.
 
+use std::assert_matches;
+
 use super::*;
 use crate::{
     ChangeRefusal, Fault, LoginRefusal, Outcome, Response, Success, WireError, Withheld, WriteKind,
@@ -66,7 +68,7 @@ fn clients_get_no_revision_that_they_have_not_asked_for() {
 fn retry_as_another_operation_is_a_lost_response() {
     let reason = "applied at revision 7 as another operation".to_owned();
     let fault = Fault::from(WireError::OutcomeUnknown { node: 1, reason });
-    assert!(matches!(fault, Fault::ResponseLost { revision: 7, .. }), "{fault:?}");
+    assert_matches!(fault, Fault::ResponseLost { revision: 7, .. });
 }
 
 #[test]

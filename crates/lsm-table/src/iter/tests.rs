@@ -1,5 +1,6 @@
 //! Compares the merge of memtables and tables with a sorted list after every move.
 
+use std::assert_matches;
 use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
@@ -253,7 +254,7 @@ fn source_error_is_not_mistaken_for_end() {
             Err(error) => break error,
         }
     };
-    assert!(matches!(failed, Error::Io { .. }), "{failed}");
+    assert_matches!(failed, Error::Io { .. }, "{failed}");
     assert!(!merge.valid(), "the iterator is invalid");
     vfs.clear_faults();
     merge.seek(&[7], 0).expect("moves");

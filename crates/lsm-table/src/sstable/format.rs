@@ -357,6 +357,8 @@ impl Footer {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn footer() -> Footer {
@@ -380,7 +382,7 @@ mod tests {
             let mut bad = good;
             bad[bit / 8] ^= 1 << (bit % 8);
             let error = Footer::decode(&bad, path, offset).expect_err("flipped bit");
-            assert!(matches!(error, Error::Corruption { .. }), "bit {bit}: {error}");
+            assert_matches!(error, Error::Corruption { .. }, "bit {bit}: {error}");
         }
     }
 
@@ -395,10 +397,10 @@ mod tests {
             Footer::decode(&next, Path::new("t.sst"), offset)
         };
         let error = decode(48).expect_err("next version");
-        assert!(matches!(error, Error::UnknownVersion { found: 4, supported: 3, .. }), "{error}");
+        assert_matches!(error, Error::UnknownVersion { found: 4, supported: 3, .. }, "{error}");
         for at in [52, 56, 63] {
             let error = decode(at).expect_err("a feature");
-            assert!(matches!(error, Error::UnknownFeature { .. }), "byte {at}: {error}");
+            assert_matches!(error, Error::UnknownFeature { .. }, "byte {at}: {error}");
         }
         decode(64).expect("a feature that older builds need not know");
     }

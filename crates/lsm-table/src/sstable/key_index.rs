@@ -49,7 +49,7 @@ impl KeyIndex {
         }
         Self {
             prefix: Box::from(first.get(..shared).unwrap_or_default()),
-            sample: heads.chunks_exact(GROUP).filter_map(|group| group.last()).copied().collect(),
+            sample: heads.as_chunks::<GROUP>().0.iter().map(|&[.., last]| last).collect(),
             heads: heads.into_boxed_slice(),
             rests: rests.into_boxed_slice(),
             ends: Ends::new(&ends),

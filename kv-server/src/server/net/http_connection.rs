@@ -1,7 +1,6 @@
 //! Serves an HTTP/1 or HTTP/2 connection.
 
 use std::{
-    convert::Infallible,
     error::Error,
     future::poll_fn,
     pin::{Pin, pin},
@@ -108,7 +107,7 @@ where
                 let _drain = &drain;
                 error
             };
-            Ok::<_, Infallible>(response.map(|body| body.map_err(hold)))
+            Ok::<_, !>(response.map(|body| body.map_err(hold)))
         }
     });
     if first == HTTP2 {
@@ -215,7 +214,7 @@ mod tests {
         let (mut sender, connection) =
             handshake(TokioExecutor::new(), TokioIo::new(client)).await.unwrap();
         drop(kv_runtime::spawn(connection));
-        let (mut frames, body) = mpsc::channel::<Result<_, Infallible>>(1);
+        let (mut frames, body) = mpsc::channel::<Result<_, !>>(1);
         drop(kv_runtime::spawn(async move {
             sleep(upload).await;
             frames.send(Ok(Frame::data(Bytes::from_static(b"{}")))).await

@@ -1,5 +1,6 @@
 //! Tests that a memtable corrupted between a write and its flush never becomes a table.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ fn memtable_corruption_poisons_the_store() {
     let active = Arc::clone(&store.inner().state.lock().active);
     active.table(0).expect("one partition").flip_a_bit();
     let refused = store.flush().expect_err("the flush finds it");
-    assert!(matches!(refused, Error::Poisoned { .. }), "refused by {refused}");
+    assert_matches!(refused, Error::Poisoned { .. }, "refused by {refused}");
     assert!(refused.to_string().contains("memory was damaged"), "gives the reason: {refused}");
     let position = Position { index: 2, term: 1, extra: vec![] };
     assert!(store.begin_run(position).is_err(), "no more writes");

@@ -3,6 +3,7 @@
 //! Each thread is woken through a channel of capacity 1. Messages carry no work, which the thread finds in the store's
 //! state, so wakeups can be coalesced.
 
+use std::mem::DropGuard;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -139,22 +140,14 @@ fn spawn(
 ) -> Result<JoinHandle<()>> {
     let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
         // A panic means a broken invariant: stop all writes and wake the threads that are waiting for this one.
-        let guard = PoisonOnPanic(&inner);
+        let guard = DropGuard::new(&inner, |inner| {
+            let reason = "a background thread panicked: an invariant is broken".to_owned();
+            inner.poison(&Error::Poisoned { reason });
+        });
         work(&inner, &wakeup);
-        drop(guard);
+        DropGuard::dismiss(guard);
     });
     thread.map_err(|source| Error::io("start a thread for", Path::new(name), source))
-}
-
-struct PoisonOnPanic<'a>(&'a Inner);
-
-impl Drop for PoisonOnPanic<'_> {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            let reason = "a background thread panicked: an invariant is broken".to_owned();
-            self.0.poison(&Error::Poisoned { reason });
-        }
-    }
 }
 
 /// Runs `job` after each wakeup until no work is due or it fails.

@@ -195,6 +195,8 @@ fn decode_range(bytes: &[u8]) -> std::result::Result<ExportedRange, Unreadable> 
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use lsm_table::types::{FileNumber, Position};
 
     use super::*;
@@ -237,7 +239,7 @@ mod tests {
                 let mut bad = good.clone();
                 bad[bit / 8] ^= 1 << (bit % 8);
                 let error = Description::decode(&bad, path).expect_err("flipped bit");
-                assert!(matches!(error, Error::Corruption { .. }), "bit {bit}: {error}");
+                assert_matches!(error, Error::Corruption { .. }, "bit {bit}: {error}");
             }
             for len in 0..good.len() {
                 assert!(Description::decode(&good[..len], path).is_err(), "cut to {len}");
@@ -269,8 +271,8 @@ mod tests {
             Description::decode(&next, Path::new("SNAPSHOT")).expect_err("next version")
         };
         let error = decode(8);
-        assert!(matches!(error, Error::UnknownVersion { found: 4, supported: 3, .. }), "{error}");
+        assert_matches!(error, Error::UnknownVersion { found: 4, supported: 3, .. }, "{error}");
         let error = decode(12);
-        assert!(matches!(error, Error::UnknownFeature { offset: 12, .. }), "{error}");
+        assert_matches!(error, Error::UnknownFeature { offset: 12, .. }, "{error}");
     }
 }

@@ -183,7 +183,7 @@ impl Retention {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::{assert_matches, time::Duration};
 
     use super::*;
 
@@ -232,10 +232,11 @@ mod tests {
     fn reads_below_the_floor_are_rejected() {
         let retention = Retention::new(std::iter::once((Keep::All, 10)));
         assert!(retention.check(0, 10, 20).is_ok(), "at the floor");
-        assert!(
-            matches!(retention.check(0, 9, 20), Err(Error::Compacted { floor: 10, .. })),
+        assert_matches!(
+            retention.check(0, 9, 20),
+            Err(Error::Compacted { floor: 10, .. }),
             "below"
         );
-        assert!(matches!(retention.check(0, 21, 20), Err(Error::FutureSequence { .. })), "above");
+        assert_matches!(retention.check(0, 21, 20), Err(Error::FutureSequence { .. }), "above");
     }
 }

@@ -1,5 +1,7 @@
 //! Discarded large values are found and freed wherever their keys lie, and a quiet store keeps few files.
 
+use std::assert_matches;
+
 use lsm_store::rng::SplitMix64;
 use lsm_store::vfs::MemVfs;
 use lsm_store::{Error, Mode, Op, Options, Position, Store};
@@ -132,7 +134,7 @@ fn damaged_tables_neither_block_reclaiming_nor_revive_keys() {
     vfs.flip(&path, offset, 1).expect("flips");
     discard_history(&store);
     let found = store.reclaim(0, || false);
-    assert!(matches!(found, Err(Error::Corruption { .. })), "{found:?}");
+    assert_matches!(found, Err(Error::Corruption { .. }));
     assert!(store.size().total() < 60_000, "{:?}", store.size());
     store.reclaim(0, || false).expect("skips the damaged table");
     assert!(store.get(DATA, &5_u64.to_be_bytes()).expect("finds the tombstone").is_none());

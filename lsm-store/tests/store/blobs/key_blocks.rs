@@ -1,5 +1,6 @@
 //! Key blocks keep scans of keys off the data blocks, which lets small, similar values stay in the tables.
 
+use std::assert_matches;
 use std::ops::Bound::Unbounded;
 use std::path::Path;
 
@@ -112,7 +113,7 @@ fn damaged_key_block_is_rebuilt_without_a_donor() {
     // The key block follows the last value.
     let (file, at) = files_with(&vfs, &small(KEYS)).remove(0);
     vfs.flip(&file, at + 900, 1).expect("there");
-    assert!(matches!(count(&store.view()), Err(Error::Corruption { .. })), "never a wrong count");
+    assert_matches!(count(&store.view()), Err(Error::Corruption { .. }), "never a wrong count");
     assert_eq!(store.repair(&mut NoDonor, Path::new("/scratch")).expect("repairs"), []);
     assert_eq!(store.damage().expect("lists"), []);
     assert_eq!(count(&store.view()).expect("reads").0, KEYS);

@@ -9,6 +9,7 @@ mod key_blocks;
 mod page_cache;
 mod repair;
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
 use std::path::{Path, PathBuf};
@@ -158,17 +159,17 @@ fn lazy_reads_touch_no_blob_file() {
         while if backward { iter.prev() } else { iter.next() }.expect("moves") {
             let sequence = iter.sequence().0;
             assert_eq!(iter.head().expect("head"), (&value(sequence)[..8], VALUE_BYTES));
-            assert!(matches!(iter.load(), Err(Error::Corruption { .. })), "on request");
+            assert_matches!(iter.load(), Err(Error::Corruption { .. }), "on request");
             found.insert(iter.key().to_vec(), sequence);
         }
         assert_eq!(found, expected, "backward: {backward}");
     }
     let lazy = view.get_lazy(DATA, &key(0)).expect("reads").expect("there");
     assert_eq!((lazy.head(), lazy.value_len()), (&value(1)[..8], VALUE_BYTES));
-    assert!(matches!(lazy.load(FillCache::Never), Err(Error::Corruption { .. })), "on request");
+    assert_matches!(lazy.load(FillCache::Never), Err(Error::Corruption { .. }), "on request");
 
     // An eager read fails instead of returning a head or ending early.
-    assert!(matches!(view.get(DATA, &key(0)), Err(Error::Corruption { .. })), "lookup");
+    assert_matches!(view.get(DATA, &key(0)), Err(Error::Corruption { .. }), "lookup");
     let mut iter = view.iter(DATA, Unbounded, Unbounded).expect("opens");
     assert!(iter.next().is_err() && !iter.valid() && iter.value().is_empty(), "iterator");
     let mut versions = view.versions(DATA, Unbounded, Unbounded).expect("opens");

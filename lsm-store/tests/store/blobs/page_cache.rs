@@ -1,5 +1,6 @@
 //! Values that are left to the page cache of the real file system.
 
+use std::assert_matches;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -53,7 +54,7 @@ fn damage_after_the_first_read_is_never_returned() {
     let view = store.view();
     if has_cached_reads(&path) {
         assert!(view.get_in_memory(DATA, &key(0)).is_none());
-        assert!(matches!(view.get(DATA, &key(0)), Err(Error::Corruption { .. })));
+        assert_matches!(view.get(DATA, &key(0)), Err(Error::Corruption { .. }));
         assert!(store.is_damaged());
     } else {
         assert_eq!(view.get(DATA, &key(0)).expect("cached").expect("there").value, value(1));

@@ -1,5 +1,6 @@
 //! Damage to a blob file costs only the values in it, and is repaired or salvaged like damage to a table.
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -66,7 +67,7 @@ fn damaged_values_are_repaired_one_at_a_time() {
     for n in 0..KEYS {
         assert_eq!(store.get(DATA, &key(n)).is_err(), n == 3 || n == 6, "key {n}");
     }
-    assert!(matches!(store.checkpoint(Path::new("/copy")), Err(Error::Corruption { .. })));
+    assert_matches!(store.checkpoint(Path::new("/copy")), Err(Error::Corruption { .. }));
     repair(&store, &intact, &first.range());
     assert!(store.get(DATA, &key(3)).is_ok() && store.get(DATA, &key(6)).is_err());
     assert!(store.damage().expect("lists").contains(second), "still known");
@@ -80,9 +81,7 @@ fn missing_blob_file_is_repaired() {
     let file = damage_value(&vfs, 3);
     vfs.unlink(&file).expect("there");
     let store = open(&vfs);
-    assert!(
-        matches!(store.get(DATA, &key(3)), Err(Error::Corruption { file: it, .. }) if it == file)
-    );
+    assert_matches!(store.get(DATA, &key(3)), Err(Error::Corruption { file: it, .. }) if it == file);
     let damage = store.damage().expect("lists");
     let [damage] = &damage[..] else { unreachable!("{damage:?}") };
     repair(&store, &intact, &damage.range());
@@ -96,7 +95,7 @@ fn damaged_blob_file_blocks_no_other_work() {
     let store = open(&vfs);
     discard_history(&store);
     // The first collection finds the damage, and later ones avoid the file.
-    assert!(matches!(store.reclaim(1, || false), Err(Error::Corruption { .. })));
+    assert_matches!(store.reclaim(1, || false), Err(Error::Corruption { .. }));
     store.compact_all().expect("compacts");
     assert!(store.metrics().blobs.bytes_relocated > 0 && vfs.exists(&file).expect("checks"));
     write(&store, 0..KEYS);

@@ -1,5 +1,6 @@
 //! Copies left behind by a crashed process are either resumed or removed.
 
+use std::assert_matches;
 use std::ops::Bound::Unbounded;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -79,9 +80,9 @@ fn table_damaged_after_transfer_is_requested_again() {
     let incoming = left(&vfs).expect("staged");
     assert_eq!(incoming.wanted(), [], "nothing was noticed yet");
     let error = incoming.finish().expect_err("no table");
-    assert!(matches!(&error, Error::Corruption { file, .. } if *file == table), "{error}");
+    assert_matches!(&error, Error::Corruption { file, .. } if *file == table, "{error}");
     let wanted = left(&vfs).expect("still there").wanted();
-    assert!(matches!(&wanted[..], [one] if one.offset == 0), "from its beginning: {wanted:?}");
+    assert_matches!(&wanted[..], [one] if one.offset == 0, "from its beginning: {wanted:?}");
 }
 
 #[test]
@@ -213,7 +214,7 @@ fn discard_removes_only_copies() {
     let discard = |dir: &str| Checkpoint::discard(&vfs, Path::new(dir));
     discard("/not-there").expect("nothing to do");
     let error = discard("/leader").expect_err("open");
-    assert!(matches!(error, Error::Locked { .. }), "{error}");
+    assert_matches!(error, Error::Locked { .. }, "{error}");
     store.close().expect("closes");
     let new = open_at(&vfs, "/new", 3, Mode::External).expect("opens");
     new.close().expect("closes");
@@ -229,7 +230,7 @@ fn discard_removes_only_copies() {
     let before = files();
     for dir in ["/leader", "/new", "/copy", "/strange"] {
         let error = discard(dir).expect_err(dir);
-        assert!(matches!(error, Error::InvalidArgument(_)), "{dir}: {error}");
+        assert_matches!(error, Error::InvalidArgument(_), "{dir}: {error}");
     }
     assert_eq!(files(), before, "nothing was removed");
     vfs.unlink(foreign_file).expect("removed");

@@ -6,6 +6,7 @@
 mod leftovers;
 mod replaced;
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
 use std::path::{Path, PathBuf};
@@ -175,18 +176,15 @@ fn checkpoint_opens_as_an_independent_store() {
                 world.unlink(&segment).expect("unlinks");
             }
             let lost = open_at(&world, "/copies/one", 1, mode).expect_err("the log is lost");
-            assert!(matches!(lost, Error::Corruption { .. }), "{lost}");
+            assert_matches!(lost, Error::Corruption { .. }, "{lost}");
         }
         let original = open_at(&vfs, "/db", 1, mode).expect("opens");
         assert_eq!(original.visible_position().index, 200, "{mode:?}: the original advanced");
         original.verify().expect("verifies");
         let used = Checkpoint::open(Arc::new(vfs.clone()), Path::new("/copies/one"));
-        assert!(
-            matches!(used, Err(Error::InvalidArgument(_))),
-            "a store lives in it now: {used:?}"
-        );
+        assert_matches!(used, Err(Error::InvalidArgument(_)), "a store lives in it now: {used:?}");
         let refused = copy.remove().expect_err("a store is open in it");
-        assert!(matches!(refused, Error::Locked { .. }), "{refused}");
+        assert_matches!(refused, Error::Locked { .. }, "{refused}");
         let copy = original.checkpoint(Path::new("/copies/two")).expect("copies");
         copy.remove().expect("removed");
         assert!(vfs.files().iter().all(|f| !f.starts_with("/copies/two")), "nothing is left");
@@ -217,7 +215,7 @@ fn checkpoint_copies_across_file_systems() {
     copy.verify().expect("shares nothing");
     // A damaged table is not copied.
     let error = store.checkpoint(Path::new("/far2")).expect_err("damaged");
-    assert!(matches!(&error, Error::Corruption { file, .. } if *file == table), "{error}");
+    assert_matches!(&error, Error::Corruption { file, .. } if *file == table, "{error}");
     assert!(vfs.files().iter().all(|p| !p.starts_with("/far2")), "nothing is left of it");
 }
 
@@ -231,7 +229,7 @@ fn checkpoint_rejects_a_damaged_store() {
     vfs.flip(&table, 9, 1).expect("flips");
     store.verify().expect_err("damaged");
     let error = store.checkpoint(Path::new("/copy")).expect_err("refused");
-    assert!(matches!(&error, Error::Corruption { file, .. } if *file == table), "{error}");
+    assert_matches!(&error, Error::Corruption { file, .. } if *file == table, "{error}");
 }
 
 #[test]
@@ -256,7 +254,7 @@ fn transfer_resumes_after_crashes() {
         incoming.write(wanted.uid, wanted.offset, &buf[..len]).expect("takes");
         sent += len as u64;
         let again = incoming.write(wanted.uid, wanted.offset + 1_000_000, b"x");
-        assert!(matches!(again, Err(Error::InvalidArgument(_))), "out of order: {again:?}");
+        assert_matches!(again, Err(Error::InvalidArgument(_)), "out of order: {again:?}");
         if round % 3 == 2 {
             drop((incoming, store));
             vfs.crash(CrashPolicy::KEEP_ALL, round as u64);
@@ -347,9 +345,9 @@ fn verify_table_detects_later_damage() {
     vfs.flip(&file, 9, 1).expect("flips");
     assert_eq!(sound(&copy), tables.len() - 1, "one is damaged");
     let error = tables.iter().find_map(|table| copy.verify_table(table.uid).err());
-    assert!(matches!(&error, Some(Error::Corruption { file: named, .. }) if *named == file));
+    assert_matches!(&error, Some(Error::Corruption { file: named, .. }) if *named == file);
     let error = copy.verify_table(77).expect_err("no such table");
-    assert!(matches!(error, Error::InvalidArgument(_)), "{error}");
+    assert_matches!(error, Error::InvalidArgument(_), "{error}");
 }
 
 #[test]
@@ -363,17 +361,17 @@ fn corrupt_table_is_requested_again() {
     copy.read(wanted.uid, 0, &mut bytes).expect("reads");
     bytes[5] ^= 1;
     let error = incoming.write(wanted.uid, 0, &bytes).expect_err("one bit");
-    assert!(matches!(error, Error::Corruption { .. }), "{error}");
+    assert_matches!(error, Error::Corruption { .. }, "{error}");
     assert_eq!(incoming.wanted()[0], wanted, "from its beginning");
     bytes[5] ^= 1;
     assert!(incoming.write(wanted.uid, 0, &bytes).expect("right"), "complete");
     let error = incoming.finish().expect_err("not all is here");
-    assert!(matches!(error, Error::InvalidArgument(_)), "{error}");
+    assert_matches!(error, Error::InvalidArgument(_), "{error}");
     for bit in (0..copy.description().len() * 8).step_by(5) {
         let mut bad = copy.description().to_vec();
         bad[bit / 8] ^= 1 << (bit % 8);
         let refused = store.receive(&bad).expect_err("flipped bit");
-        assert!(matches!(refused, Error::Corruption { .. }), "bit {bit}: {refused}");
+        assert_matches!(refused, Error::Corruption { .. }, "bit {bit}: {refused}");
     }
 }
 

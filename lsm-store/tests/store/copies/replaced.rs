@@ -1,5 +1,6 @@
 //! Receiving and adopting a copy of another store, with a crash or failure at every call.
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -162,13 +163,13 @@ fn adopt_rejects_a_mismatched_or_open_store() {
         ..options(2, Mode::External)
     };
     let error = ready().adopt(&other, Executor::Inline).expect_err("other partitions");
-    assert!(matches!(error, Error::InvalidArgument(_)), "{error}");
+    assert_matches!(error, Error::InvalidArgument(_), "{error}");
     let error =
         ready().adopt(&options(3, Mode::External), Executor::Inline).expect_err("another store");
-    assert!(matches!(error, Error::WrongStore { .. }), "{error}");
+    assert_matches!(error, Error::WrongStore { .. }, "{error}");
     let open = open_at(&vfs, "/follower", 2, Mode::External).expect("opens");
     let error = ready().adopt(&options(2, Mode::External), Executor::Inline).expect_err("open");
-    assert!(matches!(error, Error::Locked { .. }), "{error}");
+    assert_matches!(error, Error::Locked { .. }, "{error}");
     drop(open);
     assert!(!check_old_or_new(&vfs, &staged, "refused"), "nothing was changed");
 }

@@ -14,7 +14,10 @@ mod player;
 mod setups;
 mod shrink;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::{
+    assert_matches,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
 
 use crate::seeds::{replay, seeds};
 use model::{Model, Outcome};
@@ -100,15 +103,10 @@ fn injected_bug_is_found_and_shrunk() {
     });
     let (ops, what) = found.expect("some history scans a key of 0xFF backward");
     let failure = shrink(Failure { ops, setup, what }, fails);
-    assert!(
-        matches!(
-            failure.ops.as_slice(),
+    assert_matches!(failure.ops.as_slice(),
             [Op::Run { batches, .. }, Op::Scan { backward: true, .. }]
-                if matches!(batches.as_slice(), [batch] if batch.ops.len() == 1)
-        ),
-        "one write and one scan are left: {}",
-        describe(&failure)
-    );
+                if matches!(batches.as_slice(), [batch] if batch.ops.len() == 1), "one write and one scan are left: {}",
+        describe(&failure));
     let plain = setups::default_options(failure.setup.options[0].mode);
     assert_eq!(failure.setup.options, [plain.clone(), plain], "no option matters");
 }

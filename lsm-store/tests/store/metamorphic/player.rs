@@ -408,9 +408,9 @@ impl Player {
         let numbered: Vec<(Batch, [u64; 2])> = batches
             .iter()
             .map(|batch| {
-                for partition in 0..2 {
+                for (partition, last) in self.last.iter_mut().enumerate() {
                     let touched = batch.ops.iter().any(|(p, ..)| *p == partition);
-                    self.last[partition] += u64::from(touched);
+                    *last += u64::from(touched);
                 }
                 (batch.clone(), self.last)
             })

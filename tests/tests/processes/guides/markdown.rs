@@ -23,7 +23,7 @@ pub(super) fn steps(text: &str) -> Vec<Step> {
         let fence = line.split_once("```").filter(|(indent, _)| indent.trim().is_empty());
         let Some((indent, language)) = fence else { continue };
         let block = lines.by_ref().take_while(|line| line.trim() != "```");
-        let block = block.map(|line| line.strip_prefix(indent).unwrap_or(line));
+        let block = block.map(|line| line.trim_prefix(indent));
         if let Some((_, name)) = language.split_once(" file=") {
             let content = block.collect::<Vec<_>>().join("\n");
             let command = format!("cat > {name} <<'END'\n{content}\nEND");

@@ -22,7 +22,7 @@ pub(super) fn lease(id: &mut OsString) -> Result<(), Difference> {
         return Err(Difference::new(text, tip));
     }
     if let Some(text) = id.to_str().filter(|it| it.parse::<u64>().is_err())
-        && let Ok(number) = u64::from_str_radix(text.strip_prefix("0x").unwrap_or(text), 16)
+        && let Ok(number) = u64::from_str_radix(text.trim_prefix("0x"), 16)
     {
         *id = number.to_string().into();
     }

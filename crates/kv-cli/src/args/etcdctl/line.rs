@@ -146,7 +146,7 @@ fn as_flag(word: &OsStr) -> Option<(String, Option<OsString>)> {
         _ => return None,
     };
     let (name, rest) = word.split_at(end);
-    let value = OsStr::from_bytes(rest.strip_prefix(b"=").unwrap_or(rest));
+    let value = OsStr::from_bytes(rest.trim_prefix(b"="));
     Some((str::from_utf8(name).ok()?.to_owned(), (!rest.is_empty()).then(|| value.to_owned())))
 }
 

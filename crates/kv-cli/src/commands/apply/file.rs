@@ -97,7 +97,7 @@ impl Wanted {
 
 /// Returns the range of the keys in a map or a list.
 fn children(name: &[u8]) -> Range<Bytes> {
-    let name = name.strip_suffix(b"/").unwrap_or(name);
+    let name = name.trim_suffix(b"/");
     let [start, end] = [b'/', b'/' + 1].map(|last| [name, &[last]].concat().into());
     start..end
 }

@@ -41,7 +41,7 @@ impl Columns {
             let chosen = chosen.as_ref().map(|name| normalized(name.as_bytes()));
             let is_match = |name: &String| match &chosen {
                 Some(chosen) => name == chosen,
-                None => name.strip_suffix(BASE64_SUFFIX).unwrap_or(name) == role,
+                None => name.trim_suffix(BASE64_SUFFIX) == role,
             };
             (0..names.len()).filter(|index| is_match(&names[*index])).collect()
         };
@@ -163,7 +163,7 @@ const NOT_TRIMMED: &str =
 
 /// Returns the text of a cell that is a single code span.
 fn code_span(cell: &[u8]) -> Option<&[u8]> {
-    cell.strip_prefix(b"`")?.strip_suffix(b"`").filter(|text| !text.contains(&b'`'))
+    cell.strip_circumfix(b"`", b"`").filter(|text| !text.contains(&b'`'))
 }
 
 fn is_padded(cell: &[u8]) -> bool {

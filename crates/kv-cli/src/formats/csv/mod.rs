@@ -93,7 +93,7 @@ pub(super) fn has_header(head: &[u8]) -> bool {
 /// Returns the delimiter from a first line such as `sep=;`, which Excel understands.
 fn declared_delimiter(head: &[u8]) -> Option<u8> {
     let line = head.split(|byte| matches!(byte, b'\r' | b'\n')).next()?;
-    let line = line.strip_prefix(b"\"").and_then(|it| it.strip_suffix(b"\"")).unwrap_or(line);
+    let line = line.strip_circumfix(b"\"", b"\"").unwrap_or(line);
     let (delimiter, name) = line.split_last()?;
     name.eq_ignore_ascii_case(b"sep=").then_some(*delimiter)
 }

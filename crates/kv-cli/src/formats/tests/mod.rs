@@ -4,7 +4,10 @@ mod config;
 mod layout;
 mod round_trip;
 
-use std::io::{self, BufReader, Read as _};
+use std::{
+    assert_matches,
+    io::{self, BufReader, Read as _},
+};
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -275,11 +278,11 @@ fn endless_files_are_streamed() {
         let reader = BufReader::new(start.as_bytes().chain(Cycle(entry.bytes().cycle())));
         let mut count = 0;
         let ended = read(Box::new(reader), Path::new("-"), &Reading::default(), &mut |item| {
-            assert!(matches!(item, Item::Entry(..)), "{item:?}");
+            assert_matches!(item, Item::Entry(..));
             count += 1;
             if count < 20_000 { Ok(()) } else { Err(Stop::Cancelled) }
         });
-        assert!(matches!(ended, Err(Stop::Cancelled)), "{ended:?}");
+        assert_matches!(ended, Err(Stop::Cancelled));
     }
 }
 

@@ -273,6 +273,8 @@ impl Table {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::cache::BlockCache;
     use crate::error::Error;
@@ -364,10 +366,7 @@ mod tests {
                 Table::open(file, path, meta, Arc::clone(&cache), obsolete_files).expect("opens");
             assert!(get(&table, &other.last_key).expect("intact"), "{handle:?}");
             let error = get(&table, &damaged.last_key).expect_err("damaged");
-            assert!(
-                matches!(&error, Error::Corruption { offset, .. } if *offset == handle.offset),
-                "{error}"
-            );
+            assert_matches!(&error, Error::Corruption { offset, .. } if *offset == handle.offset, "{error}");
             assert!(get(&table, &other.last_key).expect("intact"), "and after");
         }
     }
