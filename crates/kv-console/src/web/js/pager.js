@@ -34,6 +34,7 @@ export function pager(signal, { load, show, moreLabel = "Show more", enough = 1,
   moreButton.hidden = true;
 
   async function extend(kept, from) {
+    /** @type {PromiseWithResolvers<void>} */
     const { promise, resolve } = Promise.withResolvers();
     loading = promise;
     clicks = from === null ? 0 : clicks + 1;
