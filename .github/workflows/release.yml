@@ -14,10 +14,10 @@ jobs:
     timeout-minutes: 180
     container:
       # Debian 12, whose QEMU can still emulate large pages. buildah and the tests create namespaces.
-      image: rust:1-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
@@ -40,7 +40,7 @@ jobs:
         run: MAINTAINER=${MAINTAINER:-$(git log -1 --format='%an <%ae>')} packaging/release --output target/files
       - run: tests/resolver target/programs/amd64
       - run: tests/arm64 --programs target/programs
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: release
           path: target/files
@@ -53,7 +53,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           name: release
       - run: sha256sum --check SHA256SUMS
