@@ -101,7 +101,7 @@ fn routes_methods_and_paths() {
         let (status, body) = get(at, "/nothing").await;
         assert!(status == 404 && body.contains("/metrics"), "{status} {body}");
         let (status, body) = get(at, "/version").await;
-        let versions = r#"{"etcdcluster":"3.7.0","etcdserver":"3.7.4","storage":"3.7.0"}"#;
+        let versions = r#"{"etcdcluster":"3.7.0","etcdserver":"3.7.5","storage":"3.7.0"}"#;
         assert_eq!((status, &*body), (200, versions), "some clients reject additional fields");
         let mut stream = cluster.dial(1).await;
         stream.write_all(b"HEAD /livez HTTP/1.1\r\nconnection: close\r\n\r\n").await.unwrap();

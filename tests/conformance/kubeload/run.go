@@ -168,7 +168,7 @@ func (r *run) measure(row, figures string, workers, total int, op operation) {
 		"ops/s": float64(total) / time.Since(start).Seconds(), "cpu-us": (r.CPU() - cpu) * 1e6 / float64(total),
 		"p50-ms": millis[total/2], "p99-ms": millis[total*99/100],
 	}
-	for _, figure := range strings.Fields(figures) {
+	for figure := range strings.FieldsSeq(figures) {
 		r.record(row+" "+figure, all[figure])
 	}
 }

@@ -10,7 +10,7 @@ use raft_core::{NodeId, RoleKind};
 use crate::monitor::Monitor;
 
 /// The version of etcd that a node reports, because clients select features by it.
-pub const ETCD_VERSION: &str = "3.7.4";
+pub const ETCD_VERSION: &str = "3.7.5";
 /// The cluster version and the storage version that go with [`ETCD_VERSION`].
 pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
 
