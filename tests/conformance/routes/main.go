@@ -1,5 +1,5 @@
 // Command routes checks that a server has every method in etcd's protobuf descriptors, over gRPC and at each of its
-// JSON paths, and that each route decodes every field of its request.
+// JSON paths, and that each route decodes every field of its request. It also checks the key exchange that etcd prefers.
 //
 //	routes PROGRAM
 //
@@ -9,6 +9,7 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"io"
 	"net/http"
@@ -86,6 +87,24 @@ func checkJSON(url string, method protoreflect.MethodDescriptor) error {
 	return nil
 }
 
+// checkKeyExchange connects as a client that accepts only post-quantum key exchange.
+func checkKeyExchange(program string) error {
+	nodes := cluster.New(program, 25310, cluster.Options{TLS: true, AsEtcd: true})
+	defer nodes.Close()
+	config := nodes.Config(cluster.Nameless).TLS
+	config.CurvePreferences = []tls.CurveID{tls.X25519MLKEM768}
+	client := http.Client{Timeout: timeout, Transport: &http.Transport{TLSClientConfig: config}}
+	response, err := client.Post(nodes.URL(0)+"/v3/kv/range", "application/json", strings.NewReader(`{"key": "YQ=="}`))
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		return fmt.Errorf("status %d", response.StatusCode)
+	}
+	return nil
+}
+
 func report(route string, err error) {
 	if err != nil {
 		fmt.Printf("FAIL %s: %v\n", route, err)
@@ -99,6 +118,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, "usage: routes PROGRAM")
 		os.Exit(2)
 	}
+	report("X25519MLKEM768", checkKeyExchange(os.Args[1]))
 	nodes := cluster.New(os.Args[1], 25300, cluster.Options{})
 	defer nodes.Close()
 	connection := nodes.Client(0).ActiveConnection()
