@@ -186,7 +186,7 @@ func (c *Cluster) Config(user string, nodes ...int) clientv3.Config {
 	return config
 }
 
-// WaitReady returns once node i serves a linearizable read.
+// WaitReady returns once node i serves a linearizable read, and has applied its revision. A node that is behind forwards that read.
 func (c *Cluster) WaitReady(i int) {
 	for end := time.Now().Add(2 * time.Minute); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
 		conn, err := net.Dial("tcp", c.Endpoint(i))
@@ -196,14 +196,23 @@ func (c *Cluster) WaitReady(i int) {
 		conn.Close()
 		client := c.Client(i)
 		ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond)
-		_, err = client.Get(ctx, "ready")
+		isReady := isCurrent(ctx, client)
 		cancel()
 		client.Close()
-		if err == nil {
+		if isReady {
 			return
 		}
 	}
 	panic("node is not ready: see " + c.DataDir(i) + ".log")
+}
+
+func isCurrent(ctx context.Context, client *clientv3.Client) bool {
+	latest, err := client.Get(ctx, "ready")
+	if err != nil {
+		return false
+	}
+	local, err := client.Get(ctx, "ready", clientv3.WithSerializable())
+	return err == nil && local.Header.Revision >= latest.Header.Revision
 }
 
 // Stop stops all nodes cleanly, once they have caught up.
