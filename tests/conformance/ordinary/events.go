@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"log"
 	"os"
@@ -12,6 +13,7 @@ import (
 
 	"conformance/internal/cluster"
 	"conformance/internal/must"
+	"conformance/internal/slow"
 )
 
 // saturation adds writers that each wait for a response. That bounds the backlog, so every request can succeed.
@@ -24,11 +26,8 @@ func (t *trial) saturation() {
 		clients = append(clients, goClient{t.dial(user, choose(fillsLinks, leader, i%cluster.Size))})
 	}
 	t.underTraffic(func() {
-		end := time.Now().Add(15 * time.Second)
-		concurrently(len(clients)*choose(t.has(largeValues), 1, 16), func(i int) {
-			for time.Now().Before(end) {
-				t.put(clients[i%len(clients)], fmt.Sprint("app/load/", i), t.valueSize())
-			}
+		repeat(len(clients)*choose(t.has(largeValues), 1, 16), 0, 15*time.Second, func(i int) {
+			t.put(clients[i%len(clients)], "bulk put", fmt.Sprint("app/load/", i), t.valueSize())
 		})
 	})
 }
@@ -41,9 +40,26 @@ func (t *trial) bursts() {
 			c := t.clients[round%len(t.clients)]
 			// Each concurrent request over JSON takes a connection.
 			count := choose(t.has(largeValues), 24, choose(c.name() == "json", 100, 2000))
-			concurrently(count, func(i int) { t.put(c, fmt.Sprint("app/burst/", i), t.valueSize()) })
+			concurrently(count, func(i int) { t.put(c, "bulk put", fmt.Sprint("app/burst/", i), t.valueSize()) })
 			time.Sleep(time.Second)
 		}
+	})
+}
+
+// rangeTransactions has workers in three regions that each record a claim, and read the head of a long queue. Their
+// pauses keep the processors from being the limit.
+func (t *trial) rangeTransactions() {
+	t.fill("app/queue/", 35_000, 10)
+	t.network.Delay(80 * time.Millisecond)
+	workers := t.dial(user, t.listed()...)
+	t.underTraffic(func() {
+		repeat(100, 2*time.Second, 7*time.Second, func(i int) {
+			_ = t.request("go range transaction", t.timeout, func(ctx context.Context) error {
+				claim, head := etcd.OpPut(fmt.Sprint("app/claims/", i), ""), etcd.OpGet("app/queue/", etcd.WithPrefix(), etcd.WithLimit(1))
+				_, err := workers.Txn(ctx).Then(claim, head).Commit()
+				return err
+			})
+		})
 	})
 }
 
@@ -110,6 +126,17 @@ func (t *trial) pausedFollower() {
 	})
 }
 
+// slowFollower stands for a volume that has used up its burst credits. The other two nodes commit as fast as before.
+func (t *trial) slowFollower() {
+	pid := t.Nodes[t.follower()].Process.Pid
+	t.hasPromptReads = true
+	t.underTraffic(func() {
+		slow.SetSyncs(pid, 500*time.Millisecond)
+		time.Sleep(8 * time.Second)
+		slow.SetSyncs(pid, t.syncDelay())
+	})
+}
+
 // roll restarts each node, and the leader last.
 func (t *trial) roll(stop func(i int)) {
 	first := t.follower()
@@ -131,7 +158,9 @@ func (t *trial) drain(i int) {
 	t.stop(i)
 }
 
+// returningFollower needs at least 8 s to fetch its backlog, while clients send it a third of their reads.
 func (t *trial) returningFollower() {
+	t.hasPromptReads = true
 	i := t.follower()
 	t.drain(i)
 	t.fill("app/backlog/", 10_000, 10_000)

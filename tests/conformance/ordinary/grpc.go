@@ -13,19 +13,30 @@ import (
 	"google.golang.org/grpc/backoff"
 
 	"conformance/internal/must"
+	"conformance/internal/slow"
 )
 
 // A goClient is etcd's own client, with its default retries. Its certificate names its user.
 type goClient struct{ *etcd.Client }
 
 func (t *trial) dial(user string, nodes ...int) *etcd.Client {
-	config := t.Config(user, nodes...)
+	c := connect(t.Config(user, nodes...))
+	t.balanced = append(t.balanced, c)
+	return c
+}
+
+// dialThrough connects to one node over a link of the client's own.
+func (t *trial) dialThrough(link *slow.Network, node int) *etcd.Client {
+	config := t.Config(user)
+	config.Endpoints = []string{link.Proxy(t.Endpoint(node)).Addr().String()}
+	return connect(config)
+}
+
+func connect(config etcd.Config) *etcd.Client {
 	// Of many real clients, some reach a node as soon as it listens. These few must therefore try often.
 	often := backoff.Config{BaseDelay: 200 * time.Millisecond, MaxDelay: 200 * time.Millisecond, Multiplier: 1, Jitter: 0.2}
 	config.DialOptions = []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{Backoff: often, MinConnectTimeout: patience})}
-	c := must.Get(etcd.New(config))
-	t.balanced = append(t.balanced, c)
-	return c
+	return must.Get(etcd.New(config))
 }
 
 func (t *trial) dialEach(nodes ...int) (clients []*etcd.Client) {

@@ -1,5 +1,6 @@
 // Command ordinary plays the events of an ordinary day on this build, the previous release and etcd. It fails if this
-// build loses an event or a lease, or fails a request where one of the others fails none.
+// build loses an event or a lease, breaks a promise, fails a request where one of the others fails none, or completes far
+// fewer requests than the previous release.
 package main
 
 import (
@@ -23,6 +24,7 @@ var stores = []string{"this", "previous", "etcd"}
 var (
 	scenarioList = flag.String("scenarios", strings.Join(scenarioNames(), ","), "what to run")
 	storeList    = flag.String("stores", strings.Join(stores, ","), "the store to judge, followed by those to compare it with")
+	everyStore   = flag.Bool("every-store", false, "also play a store that cannot change the verdict")
 	logDir       = flag.String("logs", os.TempDir(), "the `directory` for the logs of the nodes")
 	trialDir     = flag.String("trial", "", "internal: play one scenario on one store in this `directory`")
 )
@@ -37,21 +39,21 @@ func usage(problem string) {
 	os.Exit(2)
 }
 
-// selection returns the positions in known of the names in a list.
-func selection(list string, known []string) (positions []int) {
+// selection splits a list of known names.
+func selection(list string, known []string) (names []string) {
 	for name := range strings.SplitSeq(list, ",") {
-		i := slices.Index(known, name)
-		if i < 0 || slices.Contains(positions, i) {
+		if !slices.Contains(known, name) || slices.Contains(names, name) {
 			usage(fmt.Sprintf("%q is unknown or repeated", name))
 		}
-		positions = append(positions, i)
+		names = append(names, name)
 	}
-	return positions
+	return names
 }
 
 // spawn plays a trial in a PID namespace of its own, so that one which hangs or panics leaves nothing behind for the next.
-func spawn(s scenario, store string) (o outcome) {
-	dir, logs := must.Get(os.MkdirTemp("", "ordinary")), filepath.Join(*logDir, s.name+"-"+store)
+func spawn(s scenario, store string, run int) (o outcome) {
+	began := time.Now()
+	dir, logs := must.Get(os.MkdirTemp("", "ordinary")), filepath.Join(*logDir, fmt.Sprint(s.name, "-", store, "-", run))
 	child := exec.Command("unshare", "--pid", "--kill-child", "--mount-proc", os.Args[0], "-trial", dir, "-scenarios", s.name, "-stores", store)
 	child.Args = append(child.Args, flag.Args()...)
 	log := must.Get(os.Create(dir + "/clients.log"))
@@ -68,8 +70,24 @@ func spawn(s scenario, store string) (o outcome) {
 		must.Do(os.WriteFile(filepath.Join(logs, filepath.Base(path)), must.Get(os.ReadFile(path)), 0o644))
 	}
 	must.Do(os.RemoveAll(dir))
+	fmt.Fprintf(os.Stderr, "%s on %s took %.0f s\n", s.name, store, time.Since(began).Seconds())
 	o.store = store
 	return o
+}
+
+// compare plays a scenario as often, and on as many of the stores, as its verdict needs.
+func compare(s scenario, sides []string, play func(s scenario, store string, run int) outcome) comparison {
+	c := comparison{scenario: s}
+	for c.needsRun() {
+		var r run
+		for _, store := range sides {
+			if *everyStore || r.needs(store) {
+				r = append(r, play(s, store, len(c.runs)+1))
+			}
+		}
+		c.runs = append(c.runs, r)
+	}
+	return c
 }
 
 func main() {
@@ -91,18 +109,12 @@ func main() {
 	}
 	chosen, sides := selection(*scenarioList, scenarioNames()), selection(*storeList, stores)
 	if *trialDir != "" {
-		play(scenarios[chosen[0]], *storeList, *trialDir)
+		play(scenarioNamed(chosen[0]), *storeList, *trialDir)
 		return
 	}
 	var all []comparison
-	for _, i := range chosen {
-		c := comparison{scenario: scenarios[i]}
-		for _, side := range sides {
-			began := time.Now()
-			c.outcomes = append(c.outcomes, spawn(c.scenario, stores[side]))
-			fmt.Fprintf(os.Stderr, "%s on %s took %.0f s\n", c.name, stores[side], time.Since(began).Seconds())
-		}
-		all = append(all, c)
+	for _, name := range chosen {
+		all = append(all, compare(scenarioNamed(name), sides, spawn))
 	}
 	if !report(all) {
 		os.Exit(1)

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"conformance/internal/must"
@@ -19,6 +20,7 @@ import (
 
 // A nativeClient is kv-client, in the process of native/src/main.rs, which describes the protocol.
 type nativeClient struct {
+	process  *os.Process
 	input    io.Writer
 	lastID   atomic.Int64
 	handlers sync.Map
@@ -27,16 +29,17 @@ type nativeClient struct {
 // A handler receives the lines of one call.
 type handler func(kind, rest string)
 
-func newNativeClient(t *trial) *nativeClient {
+func newNativeClient(t *trial, nodes ...int) *nativeClient {
 	child := exec.Command(nativeProgram())
 	child.Stderr = os.Stderr
-	child.Env = []string{"KVCTL_ENDPOINTS=" + strings.Join(t.admin.Endpoints(), ",")}
+	child.Env = []string{"KVCTL_ENDPOINTS=" + strings.Join(t.Config(user, nodes...).Endpoints, ",")}
 	if t.has(secured) {
 		files := t.Dir() + "/" + user
 		child.Env = append(child.Env, "KVCTL_TLS_CA="+t.Dir()+"/ca.crt", "KVCTL_TLS_CERT="+files+".crt", "KVCTL_TLS_KEY="+files+".key")
 	}
 	c, lines := &nativeClient{input: must.Get(child.StdinPipe())}, bufio.NewScanner(must.Get(child.StdoutPipe()))
 	must.Do(child.Start())
+	c.process = child.Process
 	go func() {
 		for lines.Scan() {
 			id, line, _ := strings.Cut(lines.Text(), " ")
@@ -47,6 +50,12 @@ func newNativeClient(t *trial) *nativeClient {
 		panic(fmt.Sprint("the native client has ended: ", child.Wait()))
 	}()
 	return c
+}
+
+// suspend stops the process, as Ctrl-Z or a debugger does.
+func (c *nativeClient) suspend() (resume func()) {
+	must.Do(c.process.Signal(syscall.SIGSTOP))
+	return func() { must.Do(c.process.Signal(syscall.SIGCONT)) }
 }
 
 func (c *nativeClient) send(ctx context.Context, verb, key string, number int64, handle handler) {

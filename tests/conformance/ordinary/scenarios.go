@@ -1,6 +1,8 @@
 package main
 
 import (
+	"fmt"
+	"slices"
 	"strings"
 	"time"
 )
@@ -70,25 +72,39 @@ type scenario struct {
 	// timeout is that of each request. It is at least twice the wait that the event makes inevitable.
 	timeout time.Duration
 	conditions
+	// quota and flags are passed to etcd, and to `kv-server etcd`.
+	quota int64
+	flags []string
 }
 
 var scenarios = []scenario{
-	{"saturated-links", (*trial).saturation, 5 * time.Second, narrow | largeValues},
-	{"saturated-cpus", (*trial).saturation, 10 * time.Second, secured | cpuLimited | largeValues | ownFlags},
-	{"many-writers", (*trial).saturation, 5 * time.Second, distant | slowDisks | narrow | cpuLimited},
-	{"bursts", (*trial).bursts, 10 * time.Second, secured | slowDisks | ownFlags},
-	{"large-bursts", (*trial).bursts, 10 * time.Second, secured | distant | slowDisks | narrow | largeValues},
-	{"bulk-delete", (*trial).bulkDelete, 10 * time.Second, 0},
-	{"compaction", (*trial).compaction, 10 * time.Second, slowDisks | largeValues},
-	{"paused-follower", (*trial).pausedFollower, 10 * time.Second, distant | cpuLimited | ownFlags},
-	{"rolling-restart", (*trial).rollingRestart, 15 * time.Second, secured | distant | ownFlags},
-	{"returning-follower", (*trial).returningFollower, 30 * time.Second, narrow | ownFlags},
-	{"replacement", (*trial).replacement, 15 * time.Second, secured | narrow | largeValues},
-	{upgradeName, (*trial).upgrade, 15 * time.Second, secured | slowDisks},
+	{name: "saturated-links", event: (*trial).saturation, timeout: 5 * time.Second, conditions: narrow | largeValues},
+	{name: "saturated-cpus", event: (*trial).saturation, timeout: 10 * time.Second, conditions: secured | cpuLimited | largeValues | ownFlags},
+	{name: "many-writers", event: (*trial).saturation, timeout: 5 * time.Second, conditions: distant | slowDisks | narrow | cpuLimited},
+	{name: "bursts", event: (*trial).bursts, timeout: 10 * time.Second, conditions: secured | slowDisks | ownFlags},
+	{name: "large-bursts", event: (*trial).bursts, timeout: 10 * time.Second, conditions: secured | distant | slowDisks | narrow | largeValues},
+	{name: "range-transactions", event: (*trial).rangeTransactions, timeout: 5 * time.Second},
+	{name: "bulk-delete", event: (*trial).bulkDelete, timeout: 10 * time.Second},
+	{name: "compaction", event: (*trial).compaction, timeout: 10 * time.Second, conditions: slowDisks | largeValues},
+	{name: "quota-revision-mode", event: (*trial).retainRevisions, timeout: 5 * time.Second, quota: largeQuota,
+		flags: []string{"--auto-compaction-mode", "revision", "--auto-compaction-retention", fmt.Sprint(retainedRevisions)}},
+	{name: "quota-periodic-mode", event: (*trial).retainTime, timeout: 5 * time.Second, conditions: secured, quota: largeQuota,
+		flags: []string{"--auto-compaction-mode", "periodic", "--auto-compaction-retention", retainedTime.String()}},
+	{name: "full-with-slow-watch", event: (*trial).fullWithSlowWatch, timeout: 10 * time.Second, quota: smallQuota},
+	{name: "full-with-suspended-client", event: (*trial).fullWithSuspendedClient, timeout: 10 * time.Second, quota: smallQuota},
+	{name: "stalled-clients", event: (*trial).stalledClients, timeout: 5 * time.Second, conditions: secured | largeValues | ownFlags},
+	{name: "slow-follower", event: (*trial).slowFollower, timeout: 15 * time.Second},
+	{name: "paused-follower", event: (*trial).pausedFollower, timeout: 10 * time.Second, conditions: distant | cpuLimited | ownFlags},
+	{name: "rolling-restart", event: (*trial).rollingRestart, timeout: 15 * time.Second, conditions: secured | distant | ownFlags},
+	{name: "returning-follower", event: (*trial).returningFollower, timeout: 30 * time.Second, conditions: narrow | ownFlags},
+	{name: "replacement", event: (*trial).replacement, timeout: 15 * time.Second, conditions: secured | narrow | largeValues},
+	{name: upgradeName, event: (*trial).upgrade, timeout: 15 * time.Second, conditions: secured | slowDisks},
 }
 
 // upgradeName is the scenario that starts on the previous release.
 const upgradeName = "upgrade"
+
+func scenarioNamed(name string) scenario { return scenarios[slices.Index(scenarioNames(), name)] }
 
 func scenarioNames() (names []string) {
 	for _, s := range scenarios {

@@ -4,15 +4,18 @@ import (
 	"context"
 	"log"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
 // A tally builds an outcome from many goroutines.
 type tally struct {
-	mutex   sync.Mutex
-	outcome outcome
+	mutex       sync.Mutex
+	outcome     outcome
+	isMeasuring atomic.Bool
 }
 
 func (t *tally) update(change func(*outcome)) {
@@ -33,6 +36,26 @@ func (o *outcome) note(message string) {
 	o.Messages[numbers.ReplaceAllString(strings.ReplaceAll(message, "\n", " "), "N")]++
 }
 
+// violate records a broken promise, with the details of one instance.
+func (t *tally) violate(promise, details string) {
+	t.update(func(o *outcome) {
+		if !slices.Contains(o.Violations, promise) {
+			o.Violations = append(o.Violations, promise)
+		}
+		o.note(promise + ": " + details)
+	})
+}
+
+// measure records the requests that complete during an action.
+func (t *tally) measure(action func()) {
+	began := time.Now()
+	t.update(func(o *outcome) { o.Completed = map[string]int{} })
+	t.isMeasuring.Store(true)
+	action()
+	t.isMeasuring.Store(false)
+	t.update(func(o *outcome) { o.Measured = time.Since(began) })
+}
+
 // request makes and counts one request.
 func (t *tally) request(what string, timeout time.Duration, call func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
@@ -45,6 +68,8 @@ func (t *tally) request(what string, timeout time.Duration, call func(context.Co
 		if err != nil {
 			o.Failed++
 			o.note(what + ": " + err.Error())
+		} else if t.isMeasuring.Load() {
+			o.Completed[what]++
 		}
 	})
 	return err

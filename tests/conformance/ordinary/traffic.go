@@ -21,6 +21,10 @@ const (
 	leasesPerClient, leaseSeconds = 3, 10
 	// lockSeconds is the TTL of a lock's lease, which outlasts the request even without renewals.
 	lockSeconds = 60
+	// thinkTime separates the requests of a steady caller. It keeps a few milliseconds of noise out of that caller's rate.
+	thinkTime = 50 * time.Millisecond
+	// promptRead is far above the time of a forwarded read, and half of what a returning follower needs to catch up.
+	promptRead = 4 * time.Second
 )
 
 // A client is one way for a program to use the store.
@@ -52,7 +56,7 @@ func (t *trial) startClients() {
 	t.firstRevision = t.revision() + 1
 	t.clients = []client{goClient{t.dial(user, t.listed()...)}, newJSONClient(t)}
 	if !t.isEtcd() {
-		t.clients = append(t.clients, newNativeClient(t))
+		t.clients = append(t.clients, newNativeClient(t, t.listed()...))
 	}
 	for _, c := range t.clients {
 		for i := range leasesPerClient {
@@ -91,18 +95,38 @@ func (t *trial) watchTopics(streams int, nodes ...int) {
 	}
 }
 
-func (t *trial) put(c client, key string, size int) {
-	_ = t.request(c.name()+" put", t.timeout, func(ctx context.Context) error {
+// put counts as a request of the given kind.
+func (t *trial) put(c client, kind, key string, size int) {
+	_ = t.request(c.name()+" "+kind, t.timeout, func(ctx context.Context) error {
 		revision, err := c.put(ctx, key, size)
 		t.history.record(change{key: key, revision: revision}, err)
 		return err
 	})
 }
 
-// underTraffic runs an action while every client sends a light load. A slow request does not hold up the next one.
+func (t *trial) read(what string, call func(context.Context) error) {
+	began := time.Now()
+	_ = t.request(what, t.timeout, call)
+	if took := time.Since(began); t.hasPromptReads && took > promptRead {
+		t.violate("stalled reads", fmt.Sprintf("%s took %.1f s", what, took.Seconds()))
+	}
+}
+
+// repeat lets callers send one request after the other, with a pause between them, for some time.
+func repeat(callers int, pause, duration time.Duration, request func(caller int)) {
+	end := time.Now().Add(duration)
+	concurrently(callers, func(i int) {
+		for ; time.Now().Before(end); time.Sleep(pause) {
+			request(i)
+		}
+	})
+}
+
+// underTraffic runs an action while every client sends a light load, and counts the completed requests.
 func (t *trial) underTraffic(action func()) {
 	var running sync.WaitGroup
 	done := make(chan struct{})
+	// A slow request does not hold up the next one, so each moment of the action meets requests.
 	every := func(interval time.Duration, request func(n int)) {
 		running.Go(func() {
 			for n := range 1 << 30 {
@@ -115,12 +139,34 @@ func (t *trial) underTraffic(action func()) {
 			}
 		})
 	}
-	for _, c := range t.clients {
-		every(100*time.Millisecond, func(int) { t.put(c, topic(mathrand.Int()), smallValue) })
-		every(2*time.Second, func(int) { t.put(c, documents+c.name(), t.valueSize()) })
-		every(100*time.Millisecond, func(n int) {
-			_ = t.request(c.name()+" read", t.timeout, func(ctx context.Context) error { return c.read(ctx, topic(n)) })
+	// These callers wait for each response, so a stall lowers their rate.
+	steadily := func(request func(n int)) {
+		running.Go(func() {
+			for n := range 1 << 30 {
+				select {
+				case <-done:
+					return
+				case <-time.After(thinkTime):
+					request(n)
+				}
+			}
 		})
+	}
+	steadily(func(n int) {
+		t.read("go steady get", func(ctx context.Context) error {
+			_, err := t.admin.Get(ctx, topic(n))
+			return err
+		})
+	})
+	for _, c := range t.clients {
+		read := func(kind string, n int) {
+			t.read(c.name()+" "+kind, func(ctx context.Context) error { return c.read(ctx, topic(n)) })
+		}
+		steadily(func(n int) { read("steady read", n) })
+		steadily(func(int) { t.put(c, "steady put", "app/steady/"+c.name(), smallValue) })
+		every(100*time.Millisecond, func(int) { t.put(c, "put", topic(mathrand.Int()), smallValue) })
+		every(2*time.Second, func(int) { t.put(c, "put", documents+c.name(), t.valueSize()) })
+		every(100*time.Millisecond, func(n int) { read("read", n) })
 		// Two contenders take several writes in turn. With a new lock each time, one failure causes no later ones.
 		every(time.Second, func(n int) {
 			concurrently(2, func(int) {
@@ -128,17 +174,25 @@ func (t *trial) underTraffic(action func()) {
 			})
 		})
 	}
-	time.Sleep(time.Second)
-	action()
-	time.Sleep(time.Second)
+	t.measure(func() {
+		time.Sleep(time.Second)
+		action()
+		time.Sleep(time.Second)
+	})
 	close(done)
 	running.Wait()
 }
 
-// flushWatches writes to every watched prefix, and waits for that event, or until no watch has advanced for a long time.
+// flushWatches writes to every watched prefix, and waits for that event.
 func (t *trial) flushWatches() (revision int64) {
 	revision = t.putAll(t.admin, t.history.watchedPrefixes(), smallValue)
-	waiting := slices.Clone(t.history.watches)
+	awaitRevision(t.history.watches, revision)
+	return revision
+}
+
+// awaitRevision waits until the watches have an event of the revision, or none has advanced for a long time.
+func awaitRevision(watches []*watch, revision int64) {
+	waiting := slices.Clone(watches)
 	for end := time.Now().Add(patience); len(waiting) > 0 && time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
 		waiting = slices.DeleteFunc(waiting, func(w *watch) bool {
 			received, reached, ended := w.state()
@@ -148,7 +202,6 @@ func (t *trial) flushWatches() (revision int64) {
 			return reached >= revision || ended != nil
 		})
 	}
-	return revision
 }
 
 func (t *trial) checkWatches() {

@@ -44,6 +44,8 @@ type trial struct {
 	// leases has the key of each lease, and whether its client has given up on it.
 	leases        map[string]*atomic.Bool
 	firstRevision int64
+	// hasPromptReads is set before the traffic of an event in which every node can forward reads to a healthy majority.
+	hasPromptReads bool
 	// expectedTerm is the term if only deliberate stops have caused elections.
 	expectedTerm int
 }
@@ -88,14 +90,14 @@ func play(s scenario, store, dir string) {
 func (t *trial) isEtcd() bool { return cluster.IsEtcd(program(t.store)) }
 
 func (t *trial) startCluster(dir string) {
-	t.network.RoundTrip = t.roundTrip()
+	t.network.Delay(t.roundTrip())
 	t.network.Limit(t.bandwidth())
 	options := cluster.Options{
-		Dir: dir, TLS: t.has(secured), AsEtcd: !t.has(ownFlags), CPULimit: t.cores(), Wrapper: slow.Syncs(t.syncDelay()),
+		Dir: dir, TLS: t.has(secured), AsEtcd: !t.has(ownFlags), Quota: t.quota, CPULimit: t.cores(), Wrapper: slow.Syncs(t.syncDelay()),
 		PeerProxy: func(address string) string { return t.network.Proxy(address).Addr().String() },
 	}
 	if options.AsEtcd || t.isEtcd() {
-		options.Flags = []string{"--log-level", "info"}
+		options.Flags = append([]string{"--log-level", "info"}, t.flags...)
 	}
 	if options.TLS && t.isEtcd() {
 		// A restart would invalidate etcd's default tokens, and the failed requests would excuse those of the other stores.

@@ -1,14 +1,16 @@
 package main
 
 import (
-	"cmp"
-	"fmt"
 	"maps"
-	"os"
 	"slices"
-	"strings"
-	"text/tabwriter"
 	"time"
+)
+
+const (
+	// A kind of request must reach minShare of the previous release's rate, in one of maxRuns runs.
+	minShare, maxRuns = 0.7, 3
+	// minSample is the number of requests below which chance decides a rate.
+	minSample = 30
 )
 
 // An outcome is what the clients of one store have seen in one scenario.
@@ -24,21 +26,51 @@ type outcome struct {
 	// Stall is the longest time for which the machine did not run the clients.
 	Stall    time.Duration
 	Messages map[string]int
+	// Completed counts the successful requests of each kind, during the time Measured.
+	Completed map[string]int
+	Measured  time.Duration
+	// Violations are the broken promises, which no other store excuses.
+	Violations []string
 	// Aborted is the reason why the scenario did not reach its end.
 	Aborted string
 }
 
-// A comparison has the outcome of the store that is judged, followed by those of its references.
-type comparison struct {
-	scenario
-	outcomes []outcome
+// rate is per second, because an event takes longer on one store than on another.
+func (o outcome) rate(kind string) float64 { return float64(o.Completed[kind]) / o.Measured.Seconds() }
+
+// A run has the outcome of the store that is judged, followed by those of its references.
+type run []outcome
+
+// references leaves out the stores that were aborted, which proves nothing.
+func (r run) references() []outcome {
+	return slices.DeleteFunc(slices.Clone(r[1:]), func(o outcome) bool { return o.Aborted != "" })
 }
 
-// faults returns the reasons to reject the store, and the faults that it shares with all references. A reference that
-// was aborted proves nothing.
-func (c comparison) faults() (rejected, shared []string) {
-	judged := c.outcomes[0]
-	references := slices.DeleteFunc(slices.Clone(c.outcomes[1:]), func(o outcome) bool { return o.Aborted != "" })
+// needs returns whether the outcome of another store can change the verdict.
+func (r run) needs(store string) bool {
+	if len(r) == 0 || store == "previous" {
+		return true
+	}
+	_, shared := r.faults()
+	return shared != nil || len(r.references()) == 0 && (r[0].Failed > 0 || r[0].Elections > 0)
+}
+
+// shares returns the rate of each kind of request, as a share of that of the previous release.
+func (r run) shares() map[string]float64 {
+	shares := map[string]float64{}
+	for _, o := range r.references() {
+		for kind, count := range o.Completed {
+			if o.store == "previous" && r[0].Aborted == "" && count >= minSample {
+				shares[kind] = r[0].rate(kind) / o.rate(kind)
+			}
+		}
+	}
+	return shares
+}
+
+// faults returns the reasons to reject the store, and the faults that it shares with all references.
+func (r run) faults() (rejected, shared []string) {
+	judged, references := r[0], r.references()
 	forbid := func(fault string, occurred bool) {
 		if occurred {
 			rejected = append(rejected, fault)
@@ -55,52 +87,41 @@ func (c comparison) faults() (rejected, shared []string) {
 	forbid("missed events", judged.Missed > 0)
 	forbid("wrong events", judged.Wrong > 0)
 	forbid("lost leases", judged.LostLeases > 0)
+	rejected = append(rejected, judged.Violations...)
 	compare("failed requests", func(o outcome) bool { return o.Failed == 0 })
 	compare("elections", func(o outcome) bool { return o.Elections == 0 })
 	return rejected, shared
 }
 
-func (c comparison) printMessages() {
-	fmt.Printf("%s: %s\n", c.name, c.describe())
-	for _, o := range c.outcomes {
-		messages := slices.SortedFunc(maps.Keys(o.Messages), func(a, b string) int {
-			return cmp.Or(o.Messages[b]-o.Messages[a], cmp.Compare(a, b))
-		})
-		for _, message := range messages {
-			fmt.Printf("  %-8s %5d × %s\n", o.store, o.Messages[message], message)
-		}
-		if o.Aborted != "" {
-			fmt.Printf("  %-8s aborted: %s\n", o.store, o.Aborted)
-		}
-		// Followers give up on their leader after 300 ms.
-		if o.Stall > 200*time.Millisecond {
-			fmt.Printf("  %-8s the machine stalled for %.1f s, which can cause an election\n", o.store, o.Stall.Seconds())
-		}
-	}
+// A comparison has the runs of a scenario.
+type comparison struct {
+	scenario
+	runs []run
 }
 
-// report prints the errors and the table, and returns whether the store has passed.
-func report(all []comparison) bool {
-	table, failed := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0), 0
-	for _, c := range all {
-		c.printMessages()
+// shortfalls returns the kinds of request that were too slow in every run.
+func (c comparison) shortfalls() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.runs[0].shares())), func(kind string) bool {
+		return slices.ContainsFunc(c.runs, func(r run) bool { return r.shares()[kind] >= minShare })
+	})
+}
+
+// needsRun returns whether the verdict is open. Only a shortfall can be noise, so any other fault is final.
+func (c comparison) needsRun() bool {
+	if len(c.runs) == 0 {
+		return true
 	}
-	fmt.Fprintln(table, "\nscenario\tstore\trequests\tfailed\telections\tevents\tmissed\tlost leases\tlongest request\tlatest event\tverdict")
-	for _, c := range all {
-		verdict := "pass"
-		if rejected, shared := c.faults(); rejected != nil {
-			verdict = "FAIL: " + strings.Join(rejected, ", ")
-			failed++
-		} else if shared != nil {
-			verdict = "pass: all have " + strings.Join(shared, ", ")
-		}
-		for i, o := range c.outcomes {
-			fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%d\t%d\t%d\t%d\t%.2f s\t%.2f s\t%s\n", choose(i == 0, c.name, ""), o.store,
-				o.Requests, o.Failed, o.Elections, o.Events, o.Missed, o.LostLeases, o.RequestDelay.Seconds(), o.EventDelay.Seconds(),
-				choose(i == 0, verdict, choose(o.Aborted != "", "aborted", "")))
+	rejected, _ := c.runs[len(c.runs)-1].faults()
+	return rejected == nil && len(c.runs) < maxRuns && len(c.shortfalls()) > 0
+}
+
+// faults is like that of a run. Every run but the last was free of the faults that reject a store.
+func (c comparison) faults() (rejected, shared []string) {
+	rejected, shared = c.runs[len(c.runs)-1].faults()
+	if len(c.runs) == maxRuns {
+		for _, kind := range c.shortfalls() {
+			rejected = append(rejected, "slow "+kind)
 		}
 	}
-	table.Flush()
-	fmt.Printf("ordinary: %d passed, %d failed\n", len(all)-failed, failed)
-	return failed == 0
+	return rejected, shared
 }

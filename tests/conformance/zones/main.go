@@ -29,7 +29,7 @@ var (
 
 var network slow.Network
 
-var secondSite = slow.Network{RoundTrip: 30 * time.Millisecond}
+var secondSite slow.Network
 
 var scenarios = map[string]func(round){
 	"idle": each((*run).idle), "steady": round.steady, "watch": round.watch, "neighbor": each((*run).neighbor), "freeze": each((*run).freeze),
@@ -74,7 +74,8 @@ func main() {
 			usage(fmt.Sprintf("unknown part %q", name))
 		}
 	}
-	network.RoundTrip = *roundTrip
+	network.Delay(*roundTrip)
+	secondSite.Delay(30 * time.Millisecond)
 	slow.AllowSleepers()
 	printFloor()
 	var table results.Table

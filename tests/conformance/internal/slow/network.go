@@ -11,11 +11,25 @@ import (
 
 // A Network delays the connections of its proxies.
 type Network struct {
-	RoundTrip time.Duration
-
 	mutex         sync.Mutex
+	roundTrip     time.Duration
 	bitsPerSecond float64
 	busyUntil     time.Time
+	// frozen is locked while no data passes.
+	frozen sync.RWMutex
+}
+
+// Delay sets the time of a round trip.
+func (n *Network) Delay(roundTrip time.Duration) {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	n.roundTrip = roundTrip
+}
+
+// Freeze makes the proxies stop reading, as a suspended process does, until thaw is called.
+func (n *Network) Freeze() (thaw func()) {
+	n.frozen.Lock()
+	return n.frozen.Unlock
 }
 
 // Limit sets the bandwidth that all connections share. Zero lifts the limit.
@@ -25,21 +39,23 @@ func (n *Network) Limit(bitsPerSecond float64) {
 	n.bitsPerSecond = bitsPerSecond
 }
 
-// transmit waits for a turn on the wire, and returns how many of the bytes it takes, and when the last of them leaves.
+// transmit waits for a turn on the wire, and returns how many of the bytes it takes, and when the last of them arrives.
 // Turns are short, so a heartbeat does not wait for another connection's backlog.
 func (n *Network) transmit(bytes int) (int, time.Time) {
 	// The queue keeps the wire busy if a sender wakes late.
 	const turnBytes, queue = 32 << 10, 10 * time.Millisecond
+	n.frozen.RLock()
 	n.mutex.Lock()
-	sent := time.Now()
+	sent, delay := time.Now(), n.roundTrip/2
 	if n.bitsPerSecond != 0 {
 		bytes = min(bytes, turnBytes)
 		sent = sent.Add(max(0, n.busyUntil.Sub(sent)) + time.Duration(8e9*float64(bytes)/n.bitsPerSecond))
 		n.busyUntil = sent
 	}
 	n.mutex.Unlock()
+	n.frozen.RUnlock()
 	time.Sleep(time.Until(sent) - queue)
-	return bytes, sent
+	return bytes, sent.Add(delay)
 }
 
 // relay copies one direction of a connection, and delays it by half a round trip.
@@ -66,8 +82,8 @@ func (n *Network) relay(from, to net.Conn) {
 			return
 		}
 		for data := slices.Clone(buffer[:length]); len(data) > 0; {
-			taken, sent := n.transmit(len(data))
-			inFlight <- chunk{sent.Add(n.RoundTrip / 2), data[:taken]}
+			taken, due := n.transmit(len(data))
+			inFlight <- chunk{due, data[:taken]}
 			data = data[taken:]
 		}
 	}

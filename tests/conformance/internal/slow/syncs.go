@@ -2,8 +2,10 @@ package slow
 
 import (
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
+	"sync/atomic"
 	"syscall"
 	"time"
 	"unsafe"
@@ -47,6 +49,15 @@ func init() {
 // Syncs returns a command that delays the syncs of the program that follows it. That program keeps the process id.
 func Syncs(delay time.Duration) []string { return []string{os.Args[0], "filter-syncs", delay.String()} }
 
+// SetSyncs changes the delay of a program that was started by Syncs.
+func SetSyncs(pid int, delay time.Duration) {
+	supervisor := must.Get(net.Dial("unixgram", supervisorAddress(pid)))
+	defer supervisor.Close()
+	must.Get(fmt.Fprint(supervisor, delay))
+}
+
+func supervisorAddress(pid int) string { return fmt.Sprint("@delay-syncs-", pid) }
+
 func filterSyncs(delay string, command []string) {
 	const load, equals, exit = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ, unix.BPF_RET
 	filter := []unix.SockFilter{
@@ -71,16 +82,26 @@ func filterSyncs(delay string, command []string) {
 	must.Do(syscall.Exec(must.Get(exec.LookPath(command[0])), command, os.Environ()))
 }
 
-func delaySyncs(delay time.Duration) {
+func delaySyncs(initial time.Duration) {
 	const listener = 3
 	AllowSleepers()
+	var delay atomic.Int64
+	delay.Store(int64(initial))
+	changes := must.Get(net.ListenPacket("unixgram", supervisorAddress(os.Getppid())))
+	go func() {
+		for text := make([]byte, 64); ; {
+			length, _, err := changes.ReadFrom(text)
+			must.Do(err)
+			delay.Store(int64(must.Get(time.ParseDuration(string(text[:length])))))
+		}
+	}()
 	for {
 		var call notification
 		// It fails only if the caller was interrupted or has ended, and so does the verdict.
 		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_RECV, uintptr(unsafe.Pointer(&call))); errno != 0 {
 			continue
 		}
-		due := time.Now().Add(delay)
+		due := time.Now().Add(time.Duration(delay.Load()))
 		go func() {
 			SleepUntil(due)
 			proceed := verdict{id: call.id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
