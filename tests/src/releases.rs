@@ -1,4 +1,4 @@
-//! The binaries and the API descriptions of earlier releases, built from the repository's history.
+//! The binaries of earlier releases, built from the repository's history.
 //!
 //! They are built once per target directory, in the `dev` profile, reusing the dependencies that were compiled for the
 //! tests. Their own crates are not optimised, because the tests do not need the speed. Set `KV_RELEASES=DIR` to use
@@ -169,26 +169,6 @@ impl Release {
         }
         run(build.arg("--target-dir").arg(binaries));
     }
-}
-
-/// Returns a directory with rustdoc's JSON for each crate of `release`, or of the working tree.
-///
-/// # Panics
-/// If rustdoc fails.
-#[must_use]
-pub fn describe(release: Option<Release>, target: &Path) -> PathBuf {
-    let (directory, _lock) = lock_directory(target, release.map_or("current", |it| it.number));
-    let (mut source, output) = (repository().to_owned(), directory.join("api"));
-    if let Some(release) = release {
-        source = directory.join("source");
-        if !source.exists() {
-            release.unpack(&source);
-        }
-    }
-    let mut document = cargo("doc", &source, target);
-    document.args(["--workspace", "--lib", "--no-deps", "--target-dir"]).arg(&output);
-    run(document.env("RUSTDOC", repository().join("tests/src/rustdoc-json")));
-    output.join("doc")
 }
 
 fn repository() -> &'static Path {
