@@ -42,6 +42,10 @@ pub const V0_5_0: Release =
 pub const V0_6_0: Release =
     Release { number: "0.6.0", commit: "01ce52e9b65cf04fe0bf1d93d0413edf145d3192" };
 
+/// The first release with standbys, takeovers and writes that create their leases.
+pub const V0_7_0: Release =
+    Release { number: "0.7.0", commit: "38feb4a2ba0c491d8e0b1ab8645f927a0e78fe76" };
+
 impl Release {
     /// Returns the release's binaries, building them in the target directory of `current` if necessary.
     ///

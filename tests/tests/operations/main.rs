@@ -53,7 +53,7 @@ const DEFAULT_SEEDS: [u64; 4] = [0, 4, 8, 14];
 const COVERED_FROM: usize = 100;
 
 #[test]
-#[ignore = "needs release 0.6.0, etcd, MinIO, a C compiler, libfaketime and permission to mount"]
+#[ignore = "needs release 0.7.0, etcd, MinIO, a C compiler, libfaketime and permission to mount"]
 fn cluster_survives_random_operations() {
     let environment = Environment::detect();
     let reports = run_all(&environment, scripts());

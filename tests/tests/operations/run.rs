@@ -10,7 +10,7 @@ use std::{
 
 use kv_server::require;
 use tempfile::TempDir;
-use tests::{process::Programs, programs, releases::V0_6_0, shim};
+use tests::{process::Programs, programs, releases::V0_7_0, shim};
 
 use crate::{
     actions::{ACTIONS, Action, BACK_UP_TO_BUCKET, CONFIGURE, FILL_DISK, INTERRUPT, SET_CLOCK},
@@ -60,7 +60,7 @@ impl Environment {
 
     pub(crate) fn programs(&self, is_old: bool) -> &Programs {
         let old =
-            || programs_from("OPERATIONS_OLD").unwrap_or_else(|| V0_6_0.programs(&programs!()));
+            || programs_from("OPERATIONS_OLD").unwrap_or_else(|| V0_7_0.programs(&programs!()));
         if is_old { self.old.get_or_init(old) } else { &self.new }
     }
 

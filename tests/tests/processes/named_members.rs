@@ -15,7 +15,7 @@ use tests::{
     cluster::{Cluster, Mode, N1, N2, N3, N4, N5, node},
     process::{run, wait_for},
     programs,
-    releases::V0_6_0,
+    releases::{Release, V0_6_0, V0_7_0},
 };
 
 use crate::tls::words;
@@ -205,8 +205,18 @@ async fn clone_of_an_older_directory_stays_out_without_a_token() {
 #[tokio::test]
 #[ignore = "needs release 0.6.0"]
 async fn member_moves_while_it_is_upgraded_from_0_6_0() {
+    move_while_upgrading(V0_6_0).await;
+}
+
+#[tokio::test]
+#[ignore = "needs release 0.7.0"]
+async fn member_moves_while_it_is_upgraded_from_0_7_0() {
+    move_while_upgrading(V0_7_0).await;
+}
+
+async fn move_while_upgrading(release: Release) {
     let (mut cluster, current) = (named(3).await, programs!());
-    cluster.set_programs(&V0_6_0.programs(&current));
+    cluster.set_programs(&release.programs(&current));
     cluster.set_extra_arguments(&["--cluster-token", "production"]);
     [N1, N2, N3].into_iter().for_each(|id| cluster.start(id));
     cluster.wait_for_voters(N1, &[N1, N2, N3]);

@@ -37,7 +37,7 @@ use tests::{
     cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     process::{Process, Programs, run, signal_process},
     programs,
-    releases::{Release, V0_1_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0},
+    releases::{Release, V0_1_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0, V0_7_0},
 };
 
 use crate::tls;
@@ -288,6 +288,8 @@ impl MixedCluster {
                 led.map_err(|error| error.to_string())
             });
             assert_eq!(transferred.await, Ok(to.get()));
+            // From level 7, this creates a lease and ends that of the previous put, which both releases must do alike.
+            self.client.put("expiring", "1").ttl(Duration::from_secs(3_600)).await.unwrap();
         }
     }
 
@@ -327,15 +329,15 @@ fn assert_builds(release: Release) {
 
 /// `.ci/run` runs this and the next test early, to build the releases while other tests wait.
 #[test]
-#[ignore = "needs release 0.6.0"]
-fn release_builds_from_0_6_0() {
-    assert_builds(V0_6_0);
+#[ignore = "needs release 0.7.0"]
+fn release_builds_from_0_7_0() {
+    assert_builds(V0_7_0);
 }
 
 #[test]
 #[ignore = "needs earlier releases"]
-fn release_builds_from_0_1_0_to_0_5_0() {
-    [V0_1_0, V0_3_0, V0_4_0, V0_5_0].into_iter().for_each(assert_builds);
+fn release_builds_from_0_1_0_to_0_6_0() {
+    [V0_1_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0].into_iter().for_each(assert_builds);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -365,9 +367,15 @@ async fn upgrade_and_rollback_from_0_5_0_with_tls_users_and_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs release 0.6.0"]
+#[ignore = "needs earlier releases"]
 async fn upgrade_and_rollback_from_0_6_0_with_tls_users_and_etcd() {
     upgrade_and_roll_back_secured(V0_6_0, Level::SIX).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs release 0.7.0"]
+async fn upgrade_and_rollback_from_0_7_0_with_tls_users_and_etcd() {
+    upgrade_and_roll_back_secured(V0_7_0, Level::SEVEN).await;
 }
 
 /// Runs [`upgrade_and_roll_back`] with TLS, users, a quota and an etcd client. `level` is the newest of the release.
@@ -467,7 +475,7 @@ async fn upgrade_and_roll_back(
     let level = async || client.cluster().status().await.unwrap().level;
     assert_eq!(level().await, old_level.get(), "only the operator finishes an upgrade");
 
-    // A new level rules out a rollback, and a failed attempt leaves the data intact.
+    // Only a new level rules out a rollback, and a failed attempt leaves the data intact.
     let finished =
         cluster.kvctl(&cluster.ids(), &[login, &["upgrade", "finish", "--yes"]].concat());
     assert!(finished.status.success(), "{}", String::from_utf8_lossy(&finished.stderr));
@@ -480,6 +488,7 @@ async fn upgrade_and_roll_back(
     cluster.set_programs(&old);
     cluster.start(id);
     if old_level == Level::NEWEST {
+        client.put("after", "the rollback").await.unwrap();
         cluster.wait_for_equal_states().await;
         assert_eq!(cluster.stop(id), Some(0));
     } else {
