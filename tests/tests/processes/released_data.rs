@@ -92,6 +92,26 @@ async fn directory_of_0_6_0_opens_before_and_after_upgrade() {
     replay_transcript("0.6.0").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn directory_of_0_7_0_opens_before_and_after_upgrade() {
+    replay_transcript("0.7.0").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leases_that_writes_created_on_0_7_0_end_with_their_last_key() {
+    let scratch = TempDir::new().unwrap();
+    let _node = start_on("0.7.0/node.tar.zst", scratch.path()).await;
+    let socket = format!("unix:{}/node/admin.sock", scratch.path().display());
+    let leases_without = |key| {
+        kvctl(&socket, &["del", key]);
+        kvctl(&socket, &["lease", "list"]).lines().count()
+    };
+    assert_eq!(leases_without("leased/tables"), 9, "this lease was granted");
+    assert_eq!(leases_without("expiring/tables/shared-1"), 9);
+    assert_eq!(leases_without("expiring/tables/shared-2"), 8);
+    assert_eq!(leases_without("expiring/log/put"), 7);
+}
+
 /// Repeats the commands that a release ran on its data directory, and logs in as one of its users.
 async fn replay_transcript(release: &str) {
     let transcript = fs::read_to_string(data(release).join("transcript.txt")).unwrap();
@@ -139,13 +159,15 @@ async fn restore(release: &str, command: &[&str]) -> (TestCluster, Client) {
 }
 
 /// The backups that have users: the release, the command that reads one, and its file.
-const BACKUPS: [(&str, &str, &str); 6] = [
+const BACKUPS: [(&str, &str, &str); 8] = [
     ("0.4.0", "snapshot", "snapshot.zst"),
     ("0.4.0", "backup", "backup"),
     ("0.5.0", "snapshot", "snapshot.zst"),
     ("0.5.0", "backup", "backup"),
     ("0.6.0", "snapshot", "snapshot.zst"),
     ("0.6.0", "backup", "backup"),
+    ("0.7.0", "snapshot", "snapshot.zst"),
+    ("0.7.0", "backup", "backup"),
 ];
 
 /// Copies a backup, since a restore leaves a record in it.
@@ -162,7 +184,8 @@ async fn backups_from_0_4_0_on_restore_keys_and_leases() {
     for (release, kind, name) in BACKUPS {
         let path = copy_of(release, name, &scratch);
         let (fresh, kv) = restore(release, &[kind, "restore", &path, "--skip-users"]).await;
-        assert_eq!(kv.leases().await.unwrap().len(), 4, "{path}");
+        let leases = if release == "0.7.0" { 9 } else { 4 };
+        assert_eq!(kv.leases().await.unwrap().len(), leases, "{path}");
         kvctl(&fresh.endpoints()[0], &[kind, "verify", &path]);
     }
 }
@@ -183,9 +206,9 @@ async fn backups_from_0_4_0_on_restore_users() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backups_of_0_6_0_restore_limits() {
+async fn backups_from_0_6_0_on_restore_limits() {
     let scratch = TempDir::new().unwrap();
-    for (release, kind, name) in BACKUPS.into_iter().filter(|it| it.0 == "0.6.0") {
+    for (release, kind, name) in BACKUPS.into_iter().filter(|it| it.0 >= "0.6.0") {
         let path = copy_of(release, name, &scratch);
         let (_fresh, kv) = restore(release, &[kind, "restore", &path, "--skip-users"]).await;
         let refused = kv.put("limited/more", "1").await.unwrap_err();
@@ -196,7 +219,7 @@ async fn backups_of_0_6_0_restore_limits() {
 #[tokio::test(flavor = "multi_thread")]
 async fn encrypted_and_merged_backups_restore() {
     let scratch = TempDir::new().unwrap();
-    for release in ["0.5.0", "0.6.0"] {
+    for release in ["0.5.0", "0.6.0", "0.7.0"] {
         let (backup, key) = (scratch.path().join(release), data(release).join("backup.key"));
         unpack(&format!("{release}/encrypted.tar.zst"), &backup);
         let [backup, key] = [&backup, &key].map(|path| path.to_str().unwrap());

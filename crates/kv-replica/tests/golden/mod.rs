@@ -1,4 +1,4 @@
-//! Checks that this build applies the logs of releases 0.1.0, 0.4.0, 0.5.0 and 0.6.0 exactly as they did. The data comes from
+//! Checks that this build applies the logs of releases 0.1.0 and 0.4.0 to 0.7.0 exactly as they did. The data comes from
 //! killed nodes; `data/VERSION/README.md` describes how it was created.
 
 use std::{collections::BTreeSet, fs, path::Path, sync::Arc};
@@ -117,6 +117,8 @@ fn kinds(command: &[u8]) -> Vec<u8> {
         16 | 32 => &command[2 + 4 + 8..],
         // A node, and two texts.
         26 => (0..2).fold(&command[2 + 8..], |rest, _| &rest[1 + usize::from(rest[0])..]),
+        // An annex, after its length.
+        36 => &command[2 + 4 + u32::from_le_bytes(command[2..6].try_into().unwrap()) as usize..],
         kind => return vec![kind],
     };
     [vec![command[1]], kinds(inner)].concat()
@@ -135,6 +137,23 @@ fn log_of_0_5_0_applies_identically() {
 #[test]
 fn log_of_0_6_0_applies_identically() {
     assert_log_applies("0.6.0", Level::SIX, &[33, 34, 35]);
+}
+
+#[test]
+fn log_of_0_7_0_applies_identically() {
+    assert_log_applies("0.7.0", Level::SEVEN, &[33, 34, 35, 36]);
+}
+
+#[test]
+fn log_of_0_7_0_has_every_use_of_an_annex() {
+    let log = entries(&open(&directory(include_bytes!("../data/0.7.0/node.tar.zst"))));
+    let annexed = log.iter().filter_map(|entry| {
+        let Body::Command(bytes) = &entry.body else { return None };
+        let [.., 36, kind] = kinds(&bytes[8..])[..] else { return None };
+        Some(kind)
+    });
+    // A transaction and an update with TTLs, and a logout with a nonce.
+    assert_eq!(annexed.collect::<BTreeSet<u8>>(), [6, 13, 34].into());
 }
 
 /// Replays the log of a release, which has the kinds of commands of 0.4.0 and `later_kinds`.
