@@ -2,7 +2,7 @@
 
 #![cfg(test)]
 
-use std::{fmt::Write as _, future::pending, path::Path, time::Duration};
+use std::{fmt::Write as _, future::pending, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -10,6 +10,10 @@ use kv_types::{
     ChangeRefusal, ClientReport, Event, Exceeded, Fault, Limit, LimitChange, LimitUse,
     LoginRefusal, ManageRequest, ManageResponse, NodeQuery, NodeReply, Outcome, Overload, Resource,
     Subject, Success, Survey, Withheld, WriteKind,
+    takeover::{
+        DataReport, MemberReport, SupersededRead, TakeoverPlan, TakeoverRequest, TakeoverResponse,
+    },
+    ttl::{CreatedLeases, Ttls},
 };
 use raft_core::{
     Envelope, LogIndex, Term, Ticket,
@@ -156,7 +160,67 @@ fn messages_match_golden_bytes() {
     assert_eq!(found, include_str!("golden/v11.txt"));
 }
 
-/// `BLESS=overwrite` rewrites the file while the version is unreleased.
+/// Adds the calls for writes that create their leases, and for a watch that resumes.
+fn add_ttls_and_watches(file: &mut String) {
+    let update = Update { key: "k".into(), value: "v".into(), ..Update::default() };
+    let write = WriteRequest { tag: None, operation: WriteOperation::Update(Growing(update)) };
+    let request = TimedRequest { timeout_ms: 9, request: Request::Write(write) };
+    let batch = vec![(request, Ttls(vec![("k".into(), 500)]))];
+    add(file, NativeRequest::ExecuteWithTtls { batch });
+    let written = Response::Written { revision: 7, previous: None };
+    add(file, NativeResponse::ExecuteWithTtls(vec![Ok(written)]));
+    let request = ManageRequest::CreatedLeases { after: 1, upto: 2 };
+    add(file, NativeRequest::Manage { request, timeout_ms: 9 });
+    let created = CreatedLeases { upto: 2, ttls_ms: vec![(3, 500)] };
+    add(file, NativeResponse::Manage(Ok(ManageResponse::CreatedLeases(created))));
+
+    let ranges = vec![KeyRange { start: "a".into(), end: Some("b".into()) }];
+    let watch = WatchRequest { ranges, after: 7, previous: true, wait_ms: 8 };
+    add(file, NativeRequest::ResumeWatch { watch, timeout_ms: 9 });
+    add(file, NativeResponse::ResumeWatch(vec![Err(Fault::NoLeader { node: 2 })]));
+}
+
+/// Adds each step of a takeover, and each result.
+fn add_takeover(file: &mut String) {
+    let keys = SupersededRead::Keys { revision: 7, start: "k".into(), values_after: 5 };
+    for request in [
+        TakeoverRequest::Plan { voters: vec!["n".to_owned()] },
+        TakeoverRequest::Start { source: 1, voters: vec![1, 2] },
+        TakeoverRequest::ListSuperseded,
+        TakeoverRequest::Read(3, SupersededRead::Changes(7)),
+        TakeoverRequest::Read(3, keys),
+        TakeoverRequest::Rejoin(3),
+    ] {
+        let request = ManageRequest::Takeover(request);
+        add(file, NativeRequest::Manage { request, timeout_ms: 9 });
+    }
+    let data = DataReport {
+        generation: 1,
+        log_end: (2, 3),
+        revision: 4,
+        written_ms: 5,
+        oldest_revision: 6,
+        age_ms: Some(7),
+        shared_revision: Some(8),
+    };
+    let member = |id, data| Growing(MemberReport { id, name: "n".to_owned(), data });
+    let members = vec![member(1, Ok(Growing(data)))];
+    let page = Response::Compacted { oldest: 5 };
+    for response in [
+        TakeoverResponse::Done,
+        TakeoverResponse::Plan(Growing(TakeoverPlan { source: 1, voters: vec![1, 2], members })),
+        TakeoverResponse::Members(vec![member(3, Err("down".to_owned()))]),
+        TakeoverResponse::Page(page.clone()),
+    ] {
+        add(file, NativeResponse::Manage(Ok(ManageResponse::Takeover(response))));
+    }
+    // A superseded node replies to a read with a bare outcome.
+    for outcome in [Ok(page), Err(Fault::NoLeader { node: 3 })] {
+        add(file, outcome);
+    }
+}
+
+/// The JSON messages of this version are pinned in `crates/kv-node/tests/golden`.
 #[test]
 fn messages_of_version_12_match_golden_bytes() {
     use Overload::*;
@@ -184,11 +248,9 @@ fn messages_of_version_12_match_golden_bytes() {
     );
     add(&mut found, LeaderRequest::Echo { padding: "x".into() });
     add(&mut found, LeaderResponse::Echo("x".into()));
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/v12.txt");
-    if std::env::var_os("BLESS").is_some() {
-        std::fs::write(&path, &found).unwrap();
-    }
-    assert_eq!(found, std::fs::read_to_string(path).unwrap());
+    add_ttls_and_watches(&mut found);
+    add_takeover(&mut found);
+    assert_eq!(found, include_str!("golden/v12.txt"));
 }
 
 /// `BLESS=overwrite` rewrites the file while the version is unreleased.

@@ -6,6 +6,8 @@
 pub(crate) mod admission;
 mod etcd_database;
 mod from_etcd;
+#[cfg(test)]
+pub(crate) mod golden;
 mod initial_members;
 pub(crate) mod message;
 #[cfg(test)]

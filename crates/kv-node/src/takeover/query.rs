@@ -236,3 +236,16 @@ impl Takeovers {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{Obstacle, Query, Standing};
+    use crate::discovery::golden::assert_compatible;
+
+    #[test]
+    fn takeover_messages_match_those_of_0_7_0() {
+        assert_compatible::<Query>("takeover-query");
+        assert_compatible::<Result<Standing, Obstacle>>("takeover-standing");
+        assert_compatible::<Result<(), Obstacle>>("takeover-result");
+    }
+}
