@@ -11,7 +11,7 @@ pub use kv_config::{
     server::{RaftSettings, ServerConfig},
     tls::PeerVerify,
 };
-pub use kv_replica::{HistoryConfig, StorageSettings};
+pub use kv_replica::{ChosenHistory, HistoryConfig, StorageSettings};
 pub use kv_settings::{
     ConfigError, DEFAULT_LOG_FILTER, Given, LogConfig, LogFormat, Missing, Origin, Resolved,
     cluster, file, from_variables, resolve, resolve_all, setting, units, variables,

@@ -94,6 +94,7 @@ pub fn plan_file(path: &Path) -> Option<Result<Plan, Vec<ConfigError>>> {
 pub fn plan(flags: Flags, environment: &Environment) -> Result<Plan, Vec<ConfigError>> {
     let mut to = Translation::new(merge(flags, environment).map_err(|error| vec![error])?);
     node::translate(&mut to);
+    let revisions = node::history(&mut to);
     node::translate_log(&mut to, variable(environment, "GODEBUG").unwrap_or_default());
     members::translate(&mut to);
     auth::translate(&mut to);
@@ -108,7 +109,9 @@ pub fn plan(flags: Flags, environment: &Environment) -> Result<Plan, Vec<ConfigE
         return Err(errors);
     }
     variables.given.splice(..0, defaults);
-    let configured = configure(None, variables, given, Missing::Refused).map_err(name_flags)?;
+    let mut configured = configure(None, variables, given, Missing::Refused).map_err(name_flags)?;
+    let chosen = &mut configured.operations.chosen_history;
+    chosen.revisions = revisions.or(chosen.revisions);
     Ok(Plan { configured, restore, log_outputs, self_signed, ignored, warnings })
 }
 

@@ -36,7 +36,6 @@ pub(super) fn translate(to: &mut Translation) {
     to.set("http.open-metrics", true, "metrics");
     to.set("etcd.strict", true, "name");
     timeouts(to);
-    history(to);
     limits(to);
     gateway(to);
 }
@@ -94,19 +93,18 @@ fn timeouts(to: &mut Translation) {
     }
 }
 
-fn history(to: &mut Translation) {
+/// Translates the flags for compaction. Returns the number of revisions that they ask for, which may be below [`REVISIONS_MIN`].
+pub(super) fn history(to: &mut Translation) -> Option<usize> {
     const RETENTION: &str = "auto-compaction-retention";
     let (revisions, time) =
         match (to.text("auto-compaction-mode").as_str(), to.text(RETENTION).parse::<u32>()) {
-            ("periodic" | "revision", Ok(0)) => (REVISIONS_MAX, Duration::ZERO),
-            ("periodic", Ok(hours)) => (REVISIONS_MIN, Duration::from_secs(3_600) * hours),
+            ("periodic" | "revision", Ok(0)) => (None, Duration::ZERO),
+            ("periodic", Ok(hours)) => (Some(0), Duration::from_secs(3_600) * hours),
             ("periodic", Err(_)) => match to.duration(RETENTION) {
-                Some(time) if !time.is_zero() => (REVISIONS_MIN, time),
-                Some(_) | None => (REVISIONS_MAX, Duration::ZERO),
+                Some(time) if !time.is_zero() => (Some(0), time),
+                Some(_) | None => (None, Duration::ZERO),
             },
-            ("revision", Ok(revisions)) => {
-                (u64::from(revisions).max(REVISIONS_MIN), Duration::ZERO)
-            }
+            ("revision", Ok(revisions)) => (Some(revisions), Duration::ZERO),
             ("revision", Err(_)) => {
                 // etcd reads a duration as that many nanoseconds' worth of revisions, which it never reaches.
                 if to.duration(RETENTION).is_some() {
@@ -115,17 +113,20 @@ fn history(to: &mut Translation) {
                         "the mode `revision` needs a number, so history is not compacted",
                     );
                 }
-                (REVISIONS_MAX, Duration::ZERO)
+                (None, Duration::ZERO)
             }
             (other, _) => {
                 let message = format!(
                     "unknown auto-compaction-mode {other:?}: expected periodic or revision"
                 );
-                return to.error("auto-compaction-mode", message);
+                to.error("auto-compaction-mode", message);
+                return None;
             }
         };
-    to.set("history.revisions", revisions, RETENTION);
+    let kept = revisions.map_or(REVISIONS_MAX, |it| u64::from(it).max(REVISIONS_MIN));
+    to.set("history.revisions", kept, RETENTION);
     to.set("history.time", show_duration(time), RETENTION);
+    revisions.map(|it| it as usize)
 }
 
 fn limits(to: &mut Translation) {

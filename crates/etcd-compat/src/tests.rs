@@ -93,6 +93,19 @@ fn errors_name_their_source() {
 }
 
 #[test]
+fn retention_of_the_flags_counts_as_chosen() {
+    for (flags, revisions) in [
+        ("", 1_000_000_000_000),
+        ("--auto-compaction-retention 1h", 0),
+        ("--auto-compaction-mode revision --auto-compaction-retention 10", 10),
+        ("--auto-compaction-mode revision --auto-compaction-retention 100000", 100_000),
+    ] {
+        let chosen = configs(flags, &[]).1.chosen_history;
+        assert_eq!((chosen.revisions, chosen.has_time), (Some(revisions), true), "{flags}");
+    }
+}
+
+#[test]
 fn translates_compaction_and_quota() {
     for (mode, retention, revisions, seconds) in [
         ("periodic", "1", 1_000, 3_600),

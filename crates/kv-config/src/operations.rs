@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
+use kv_replica::ChosenHistory;
 use kv_state::level::Level;
 
 pub use super::tls::TlsConfig;
@@ -71,6 +72,8 @@ pub struct OperationsConfig {
     pub first_level: u16,
     /// The data size above which writes are refused, in bytes. Zero disables the quota.
     pub quota_bytes: u64,
+    /// The limits on the history that were set explicitly.
+    pub chosen_history: ChosenHistory,
     /// The most compacted history that is kept for a backup which has not saved it yet, in bytes.
     pub backup_hold_bytes: u64,
     /// The node's name and URLs, and how it finds its cluster.
@@ -117,6 +120,7 @@ impl Default for OperationsConfig {
             client_memory_bytes: 256 << 20,
             first_level: Level::NEWEST.get(),
             quota_bytes: 0,
+            chosen_history: ChosenHistory::default(),
             backup_hold_bytes: 2 << 30,
             members: MembersConfig::default(),
             priority: 0,

@@ -90,9 +90,9 @@ impl From<&StorageSettings> for StorageConfig {
 /// The history retention. A revision is kept while either limit covers it. The leader's settings apply to all nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HistoryConfig {
-    /// The number of past revisions that can be read, unless the quota is nearly full.
+    /// The number of past revisions that can be read. The default may yield to a nearly full quota.
     pub revisions: usize,
-    /// How far back in time the store can be read, unless disk space is low.
+    /// How far back in time the store can be read. The default may yield to a short disk.
     pub time: Duration,
 }
 
@@ -100,6 +100,17 @@ impl Default for HistoryConfig {
     fn default() -> Self {
         Self { revisions: 100_000, time: Duration::from_secs(60 * 60) }
     }
+}
+
+/// The part of the retention that the user has set, which never yields to a lack of space. A value of [`HistoryConfig`] that
+/// differs from its default counts as set, unless this says otherwise.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct ChosenHistory {
+    /// The number of revisions. With etcd's flags, it can be lower than [`HistoryConfig::revisions`].
+    pub revisions: Option<usize>,
+    /// Whether [`HistoryConfig::time`] was set.
+    pub has_time: bool,
 }
 
 /// Memory and file sizes of the log and the store.

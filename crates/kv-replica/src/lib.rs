@@ -47,7 +47,7 @@ pub use capacity::{
 };
 pub use config::*;
 pub use consensus::released::ConsensusInput;
-pub use consensus::{Admission, Consensus, status::ReplicaStatus};
+pub use consensus::{Admission, Consensus, history::Relief, status::ReplicaStatus};
 pub use directories::{LOG_DIR, other_copies};
 pub use halted::Halted;
 pub use io::*;

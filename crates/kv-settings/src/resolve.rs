@@ -120,6 +120,9 @@ pub(crate) fn resolve_for(
     let log = LogConfig { filter_origin: origins.remove("log.filter"), ..draft.log.clone() };
     let mut operations = draft.operations.clone();
     operations.tls = tls::finish(&draft.tls);
+    operations.chosen_history.revisions =
+        origins.contains_key("history.revisions").then_some(draft.history.revisions);
+    operations.chosen_history.has_time = origins.contains_key("history.time");
     listeners::simplify(&mut operations);
     Ok((Resolved { server: finish(draft), log, missing: absent }, operations))
 }

@@ -6,7 +6,8 @@
 //! | share of `quota.size` in use | 80 % | 90 % |
 //! | free disk space | 4 times `storage.reserve` | twice |
 //!
-//! Only a backup that is behind the compaction revision holds anything.
+//! Only a backup that is behind the compaction revision holds anything. For lack of space, a hold is given up only if that frees
+//! enough, which the node measures first.
 
 use kv_replica::{Usage, WARN_PERCENT};
 use kv_types::{BackupStatus, Growing};
@@ -30,31 +31,53 @@ pub struct Holds<'a> {
 }
 
 impl Holds<'_> {
-    /// Returns the backups that hold more than `bytes`, or anything while space is short by the other two measures.
-    fn beyond(
-        &self,
-        bytes: u64,
-        percent: u64,
-        reserves: u64,
-    ) -> impl Iterator<Item = &BackupStatus> {
-        let is_short = self.usage.exceeds(percent)
-            || self.free.is_some_and(|free| free < self.reserve.saturating_mul(reserves));
-        let bytes = if is_short { 0 } else { bytes };
+    /// Returns the backups that hold more than `bytes`.
+    fn beyond(&self, bytes: u64) -> impl Iterator<Item = &BackupStatus> {
         self.backups.iter().map(|it| &it.0).filter(move |it| it.held_bytes > bytes)
     }
 
-    /// Returns the position up to which holds must be given up.
+    fn has_less_than(&self, reserves: u64) -> bool {
+        self.free.is_some_and(|free| free < self.reserve.saturating_mul(reserves))
+    }
+
+    /// Returns whether the quota is full enough to give up holds.
     #[must_use]
-    pub fn to_release(&self) -> Option<u64> {
-        self.beyond(self.budget, RELEASE_PERCENT, 2).map(|it| it.position).max()
+    pub const fn lacks_quota(&self) -> bool {
+        self.usage.exceeds(RELEASE_PERCENT)
+    }
+
+    /// Returns whether the disk is full enough to give up holds.
+    #[must_use]
+    pub fn lacks_disk(&self) -> bool {
+        self.has_less_than(2)
+    }
+
+    /// Returns the position up to which holds exceed the budget, and must be given up.
+    #[must_use]
+    pub fn over_budget(&self) -> Option<u64> {
+        self.beyond(self.budget).map(|it| it.position).max()
+    }
+
+    /// Returns the position up to which holds may be given up for lack of space.
+    #[must_use]
+    pub fn expendable(&self) -> Option<u64> {
+        let is_short = self.lacks_quota() || self.lacks_disk();
+        self.beyond(0).map(|it| it.position).max().filter(|_| is_short)
+    }
+
+    /// Returns the revision from which backups keep the history, whatever is compacted.
+    #[must_use]
+    pub fn kept_from(&self) -> Option<u64> {
+        self.backups.iter().filter(|it| it.is_holding).map(|it| it.position).min()
     }
 
     /// Returns the text of the alarm, if there is cause for one.
     #[must_use]
     pub fn problem(&self) -> Option<String> {
         const REMEDY: &str = "run that backup, or remove it with `kvctl backup drop`";
+        let is_short = self.usage.exceeds(WARN_PERCENT) || self.has_less_than(4);
         if let Some(BackupStatus { name, position, .. }) =
-            self.beyond(self.budget / 2, WARN_PERCENT, 4).next()
+            self.beyond(if is_short { 0 } else { self.budget / 2 }).next()
         {
             return Some(format!(
                 "the backup {name:?} is still at revision {position}, and there is little room left for the history that it needs: {REMEDY}"
@@ -84,7 +107,7 @@ mod tests {
         let backups = &[backup(7, held_bytes), backup(9, 0)];
         let (usage, free) = (Usage::new(used, 100), Some(free));
         let holds = Holds { backups, budget: 1_000, usage, free, reserve: 10 };
-        (holds.problem().is_some(), holds.to_release())
+        (holds.problem().is_some(), holds.over_budget().or(holds.expendable()))
     }
 
     #[test]

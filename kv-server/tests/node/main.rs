@@ -35,6 +35,7 @@ mod priorities;
 mod quota;
 #[expect(clippy::disallowed_methods, reason = "in real time")]
 mod races;
+mod retention;
 mod secured;
 mod shutdown;
 mod slow_links;

@@ -37,6 +37,7 @@ pub enum EventKind {
     Alarm,
     Overload,
     Limit,
+    History,
 }
 
 impl EventKind {
@@ -54,6 +55,7 @@ impl EventKind {
             Self::Alarm => "alarm",
             Self::Overload => "overload",
             Self::Limit => "limit",
+            Self::History => "history",
         }
     }
 }

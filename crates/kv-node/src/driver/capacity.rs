@@ -14,7 +14,7 @@ use std::{
 
 use kv_config::operations::LiveOperations;
 use kv_replica::{
-    DISK_REPORT_LIFETIME, DiskReport, RESUME_PERCENT, Space, Urgency, Usage, WARN_PERCENT,
+    DISK_REPORT_LIFETIME, DiskReport, RESUME_PERCENT, Relief, Space, Urgency, Usage, WARN_PERCENT,
     is_over_quota,
 };
 use kv_state::{DATA, FIRST_REVISION, StateReader, jobs::ApplyJob};
@@ -57,6 +57,8 @@ pub struct Capacity {
     pub(crate) disk: watch::Sender<Option<Space>>,
     /// The log has no entries on disk up to this index, as of its last purge.
     pub purged: watch::Sender<LogIndex>,
+    /// The early compaction that the retention allows, as of the last step of consensus.
+    pub(crate) relief: Mutex<Relief>,
     reclaimed: Mutex<Reclaimed>,
     /// The size of the tombstones at the compaction revision, as of the last pass. They are exempt from the quota: only a
     /// compaction at a later revision frees them, and a store that rejects writes may never reach one.
@@ -99,6 +101,7 @@ impl Capacity {
             operations,
             disk: watch::Sender::default(),
             purged: watch::Sender::default(),
+            relief: Mutex::default(),
             reclaimed: Mutex::new(Reclaimed { revision: FIRST_REVISION, at: None }),
             kept_deletes: AtomicU64::new(0),
             was_over_quota: AtomicBool::new(false),

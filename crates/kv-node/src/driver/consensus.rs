@@ -165,6 +165,7 @@ impl Driver for ConsensusDriver {
         }
         self.roll_call.judge(now, &mut self.consensus);
         self.ended |= self.flush();
+        *self.capacity.relief.lock() = self.consensus.relief(now);
         self.publish_data_age(now);
         self.roll_call.save(now, &self.consensus, self.ended);
         if self.ended {
@@ -185,13 +186,14 @@ impl ConsensusDriver {
     /// Creates a driver for `consensus`.
     pub(crate) fn new(
         handles: &StorageThreads,
-        consensus: Consensus<Waiter>,
+        mut consensus: Consensus<Waiter>,
         downstream: Downstream,
         peers: PeerKeeper,
         storage_ids: StorageIds,
         roll_call: RollCallDriver,
         bootstrap: Bootstrap,
     ) -> Self {
+        consensus.choose_history(handles.local.settings.load().chosen_history);
         Self {
             local: Arc::clone(&handles.local),
             handle: Arc::clone(&handles.consensus),

@@ -7,7 +7,7 @@ use kv_telemetry::metrics::families::{Each, Families, label};
 use kv_types::{BackupChange, BackupMode, BackupStatus};
 use tokio::time::Instant;
 
-use crate::{auth::Principal, monitor::Monitor};
+use crate::{auth::Principal, base::events::EventKind, monitor::Monitor};
 
 const LOG_TARGET: &str = "kv_server::server::capacity";
 
@@ -18,6 +18,8 @@ impl Monitor {
     /// Proposes to give up the holds at or below a position. Any node may, since only it knows its own disk.
     pub(super) fn release_holds(&self, upto: u64) {
         tracing::warn!(target: LOG_TARGET, position = upto, "giving up the history that a backup holds");
+        let text = format!("giving up the history that a backup holds after revision {upto}");
+        self.local.events.add(EventKind::History, &text);
         let auth = self.auth.context(Principal::Superuser, Rules::Native);
         let command = auth.attribute(command::change_backups(&BackupChange::Release { upto }));
         self.dispatcher.propose_internal(command, Instant::now() + PROPOSAL_TIMEOUT);

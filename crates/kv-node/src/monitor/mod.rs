@@ -17,6 +17,7 @@ pub mod limits;
 pub(crate) mod priority;
 pub(crate) mod publish;
 pub(crate) mod relocation;
+mod remedies;
 pub(crate) mod removal;
 pub(crate) mod sampler;
 pub(crate) mod speed;

@@ -27,7 +27,7 @@ use tokio::time::{Instant, MissedTickBehavior, sleep_until, timeout};
 use crate::{
     base::client_gate::SUPERSEDED,
     handle::work::Replica,
-    monitor::{Monitor, incidents::Incidents, timeline::Timeline},
+    monitor::{Monitor, incidents::Incidents, remedies::Remedies, timeline::Timeline},
     platform::{Process, file_system_magic},
 };
 
@@ -105,6 +105,7 @@ impl Sampler {
         let mut ticks = tokio::time::interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut counting, mut reading, mut incidents) = (None, None, Incidents::default());
+        let remedies = Remedies::default();
         let mut timeline = Timeline::default();
         for tick in 0_u64.. {
             kv_runtime::select! {
@@ -183,9 +184,10 @@ impl Sampler {
                 }
             }
             // Last, so that the alarm comes first.
-            if let Some(upto) = holds.to_release() {
+            if let Some(upto) = holds.over_budget() {
                 self.monitor.release_holds(upto);
             }
+            remedies.consider(&self.monitor, &holds);
         }
     }
 

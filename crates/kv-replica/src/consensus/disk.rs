@@ -39,7 +39,7 @@ pub enum Admission {
 pub(super) struct Disk {
     /// Set while the disk is too full for new entries.
     pub(super) space: Option<Space>,
-    /// Whether space is low, in which case history is compacted early.
+    /// Whether space is low, in which case history may be compacted early.
     pub(super) is_short: bool,
     /// The last [`ReplicaInput::Quota`](crate::io::ReplicaInput::Quota).
     pub(super) imposed_limit: Option<Space>,

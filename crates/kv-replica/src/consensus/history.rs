@@ -4,12 +4,14 @@
 //! regardless of their settings. Every node samples the revision over cluster time, which no wrong clock can advance,
 //! so that a new leader knows the age of a revision. For the history from before its start or its last snapshot, it has only
 //! the stored times.
+//!
+//! A lack of space never compacts anything here. It only yields a [`Relief`], which the node measures before it proposes it.
 
 use std::collections::VecDeque;
 
 use kv_state::{StoredAges, jobs::Applied};
 
-use crate::config::HistoryConfig;
+use crate::config::{ChosenHistory, HistoryConfig};
 
 /// The number of samples per retention period. History may be kept for one sampling interval longer.
 const SAMPLES: u32 = 60;
@@ -18,19 +20,22 @@ const SAMPLES: u32 = 60;
 /// entry and a durable edit in the engine.
 const STEPS: u64 = 10;
 
-/// The shortest time between two compactions that ignore the number of revisions.
-const YIELD_EVERY_MS: u64 = 10_000;
-
-/// No store reaches this number of revisions, so it turns automatic compaction off.
-const NEVER: u64 = 1_000_000_000_000;
-
-/// The lack of space that shortens the history.
+/// A lack of space.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Pressure {
-    /// The disk is low, so `history.time` yields.
+    /// The disk is low, so a default `history.time` may yield.
     pub(crate) on_disk: bool,
-    /// The quota is nearly full, so `history.revisions` yields.
+    /// The quota is nearly full, so a default `history.revisions` may yield.
     pub(crate) on_quota: bool,
+}
+
+/// How far a lack of space allows the history to be compacted ahead of the schedule. What the user has set is still kept.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Relief {
+    /// The compaction revision for a short disk.
+    pub for_disk: Option<u64>,
+    /// The compaction revision for a nearly full quota.
+    pub for_quota: Option<u64>,
 }
 
 /// The compaction schedule. Performs no I/O: the caller supplies progress.
@@ -44,19 +49,28 @@ pub(crate) struct HistoryPolicy {
     samples: VecDeque<(u64, u64)>,
     /// The compaction revision, including a compaction that is only proposed.
     oldest: u64,
-    /// The cluster time from which the number of revisions may yield again.
-    yields_at_ms: u64,
+    chosen: ChosenHistory,
 }
 
 impl HistoryPolicy {
     pub(crate) fn new(config: HistoryConfig, applied: &Applied) -> Self {
         let time_ms = u64::try_from(config.time.as_millis()).unwrap_or(u64::MAX);
         let (revisions, samples) = (config.revisions as u64, VecDeque::new());
-        let (now_ms, revision, oldest, yields_at_ms) = (0, 0, 0, 0);
-        let mut policy =
-            Self { revisions, time_ms, now_ms, revision, samples, oldest, yields_at_ms };
+        let default = HistoryConfig::default();
+        let chosen = ChosenHistory {
+            revisions: Some(config.revisions).filter(|it| *it != default.revisions),
+            has_time: config.time != default.time,
+        };
+        let (now_ms, revision, oldest) = (0, 0, 0);
+        let mut policy = Self { revisions, time_ms, now_ms, revision, samples, oldest, chosen };
         policy.observe(applied);
         policy
+    }
+
+    /// Records which limits the user has set.
+    pub(crate) fn choose(&mut self, chosen: ChosenHistory) {
+        self.chosen.revisions = chosen.revisions.or(self.chosen.revisions);
+        self.chosen.has_time |= chosen.has_time;
     }
 
     /// Records the progress of the state machine.
@@ -101,33 +115,41 @@ impl HistoryPolicy {
         sampled.map_or(0, |it| it.1).max(stored.map_or(0, |it| it.0)).min(self.revision)
     }
 
-    const fn yields(&self, pressure: Pressure) -> bool {
-        pressure.on_quota && self.revisions < NEVER && self.oldest < self.revision
+    /// Returns the compaction revision to which the number of revisions may yield.
+    fn by_chosen_count(&self) -> Option<u64> {
+        // Without a time, the default number is all that keeps any history.
+        let kept = self.chosen.revisions.map(|it| it as u64).or((self.time_ms > 0).then_some(0))?;
+        let oldest = self.revision.saturating_sub(kept);
+        (kept < self.revisions && oldest > self.oldest).then_some(oldest)
     }
 
-    /// Returns whether a compaction is only waiting for time to pass.
+    /// Returns whether a compaction or a relief may be waiting only for time to pass.
     pub(crate) fn is_pending(&self, pressure: Pressure) -> bool {
-        self.by_count().is_some() || self.yields(pressure)
+        self.by_count().is_some() || pressure.on_quota && self.by_chosen_count().is_some()
     }
 
     /// Returns the revision to compact to, at most once.
-    pub(crate) fn take_due(
-        &mut self,
+    pub(crate) fn take_due(&mut self, stored: &StoredAges, unix_ms: Option<u64>) -> Option<u64> {
+        self.oldest = self.whole_step(self.by_count()?.min(self.by_time(stored, unix_ms)))?;
+        Some(self.oldest)
+    }
+
+    /// Returns how far `pressure` allows the history to be compacted.
+    pub(crate) fn relief(
+        &self,
         pressure: Pressure,
         stored: &StoredAges,
         unix_ms: Option<u64>,
-    ) -> Option<u64> {
-        let by_time = self.by_time(stored, unix_ms);
-        let regular = self.by_count().and_then(|by_count| {
-            self.whole_step(if pressure.on_disk { by_count } else { by_count.min(by_time) })
+    ) -> Relief {
+        let for_quota = self.by_chosen_count().filter(|_| pressure.on_quota);
+        let for_quota = for_quota.map(|it| match self.time_ms {
+            0 => it,
+            _ => it.min(self.by_time(stored, unix_ms)),
         });
-        let is_yielding =
-            self.yields(pressure) && by_time > self.oldest && self.now_ms >= self.yields_at_ms;
-        if is_yielding {
-            self.yields_at_ms = self.now_ms + YIELD_EVERY_MS;
+        Relief {
+            for_disk: self.by_count().filter(|_| pressure.on_disk && !self.chosen.has_time),
+            for_quota: for_quota.filter(|it| *it > self.oldest),
         }
-        self.oldest = regular.max(is_yielding.then_some(by_time))?;
-        Some(self.oldest)
     }
 }
 
@@ -144,8 +166,13 @@ mod tests {
     const QUOTA: Pressure = Pressure { on_quota: true, ..NONE };
 
     impl HistoryPolicy {
-        fn due(&mut self, pressure: Pressure) -> Option<u64> {
-            self.take_due(pressure, &StoredAges::default(), None)
+        fn due(&mut self) -> Option<u64> {
+            self.take_due(&StoredAges::default(), None)
+        }
+
+        fn relieve(&self, pressure: Pressure) -> Option<u64> {
+            let relief = self.relief(pressure, &StoredAges::default(), None);
+            relief.for_disk.max(relief.for_quota)
         }
     }
 
@@ -161,18 +188,14 @@ mod tests {
     fn revision_limit_compacts_in_steps() {
         let mut policy = policy(1_000, Duration::ZERO);
         policy.observe(&at(1, 1_099));
-        assert_eq!((policy.is_pending(NONE), policy.due(NONE)), (false, None));
+        assert_eq!((policy.is_pending(NONE), policy.due()), (false, None));
         policy.observe(&at(1, 1_100));
-        assert_eq!((policy.is_pending(NONE), policy.due(NONE)), (true, Some(100)));
-        assert_eq!(
-            (policy.is_pending(NONE), policy.due(NONE)),
-            (false, None),
-            "proposed only once"
-        );
+        assert_eq!((policy.is_pending(NONE), policy.due()), (true, Some(100)));
+        assert_eq!((policy.is_pending(NONE), policy.due()), (false, None), "proposed only once");
         policy.observe(&Applied { oldest_revision: 1_500, ..at(1, 2_550) });
-        assert_eq!(policy.due(NONE), None, "a client has compacted further");
+        assert_eq!(policy.due(), None, "a client has compacted further");
         policy.observe(&at(1, 2_600));
-        assert_eq!(policy.due(NONE), Some(1_600));
+        assert_eq!(policy.due(), Some(1_600));
     }
 
     #[test]
@@ -181,7 +204,7 @@ mod tests {
         // A thousand revisions a minute, for two hours.
         for minute in 0..=120 {
             policy.observe(&at(minute * 60_000, minute * 1_000));
-            let Some(oldest) = policy.due(NONE) else { continue };
+            let Some(oldest) = policy.due() else { continue };
             let age_ms = minute * 60_000 - oldest * 60;
             assert!(age_ms >= HOUR_MS, "{oldest} was compacted after {age_ms} ms");
             assert!(
@@ -193,9 +216,9 @@ mod tests {
         assert!(policy.samples.len() <= SAMPLES as usize + 2, "{} samples", policy.samples.len());
         // Writes almost stop. Age alone does not allow a compaction.
         policy.observe(&at(4 * HOUR_MS, 120_100));
-        assert_eq!(policy.due(NONE), Some(119_100), "the last 1,000 revisions are kept");
+        assert_eq!(policy.due(), Some(119_100), "the last 1,000 revisions are kept");
         policy.observe(&at(9 * HOUR_MS, 120_150));
-        assert_eq!((policy.is_pending(NONE), policy.due(NONE)), (false, None));
+        assert_eq!((policy.is_pending(NONE), policy.due()), (false, None));
     }
 
     #[test]
@@ -204,16 +227,12 @@ mod tests {
         let config = HistoryConfig { revisions: 1_000, time: Duration::from_secs(3_600) };
         let mut policy = HistoryPolicy::new(config, &started);
         policy.observe(&at(6 * HOUR_MS - 1, 90_000));
-        assert_eq!(
-            (policy.is_pending(NONE), policy.due(NONE)),
-            (true, None),
-            "it may be a minute old"
-        );
+        assert_eq!((policy.is_pending(NONE), policy.due()), (true, None), "it may be a minute old");
         let mut short = HistoryPolicy::new(config, &started);
         short.observe(&at(5 * HOUR_MS, 90_000));
-        assert_eq!(short.due(DISK), Some(89_000));
+        assert_eq!((short.due(), short.relieve(DISK)), (None, Some(89_000)));
         policy.observe(&at(6 * HOUR_MS, 90_000));
-        assert_eq!(policy.due(NONE), Some(50_000), "the revision at startup");
+        assert_eq!(policy.due(), Some(50_000), "the revision at startup");
     }
 
     #[test]
@@ -224,36 +243,51 @@ mod tests {
             let stored =
                 StoredAges { cluster_time_ms: 7, unix_ms: logged_hour * HOUR_MS, revisions };
             let mut policy = HistoryPolicy::new(config, &at(7, 90_000));
-            policy.take_due(NONE, &stored, Some(own_hour * HOUR_MS))
+            policy.take_due(&stored, Some(own_hour * HOUR_MS))
         };
         assert_eq!([due(5, 5), due(5, 9_000), due(9_000, 5)], [Some(40_000); 3]);
         assert_eq!(due(5, 0), None);
     }
 
     #[test]
-    fn full_quota_overrides_the_number_of_revisions_but_not_the_time() {
+    fn full_quota_may_override_the_default_number_of_revisions_but_not_the_time() {
         let mut policy = policy(100_000, Duration::from_secs(3_600));
         policy.observe(&at(HOUR_MS, 200));
         policy.observe(&at(2 * HOUR_MS - 1, 300));
-        assert_eq!((policy.is_pending(QUOTA), policy.due(QUOTA)), (true, None));
+        assert_eq!((policy.is_pending(QUOTA), policy.relieve(QUOTA)), (true, None));
         policy.observe(&at(2 * HOUR_MS, 400));
-        assert_eq!(
-            [NONE, DISK, QUOTA, QUOTA].map(|it| policy.due(it)),
-            [None, None, Some(200), None]
-        );
+        assert_eq!([NONE, DISK, QUOTA].map(|it| policy.relieve(it)), [None, None, Some(200)]);
+        assert_eq!(policy.due(), None, "it has yet to be measured");
     }
 
     #[test]
-    fn full_quota_compacts_at_intervals_and_only_where_that_is_automatic() {
-        let mut policy = policy(1_000, Duration::ZERO);
-        let due =
-            [(0, 5), (YIELD_EVERY_MS - 1, 6), (YIELD_EVERY_MS, 7)].map(|(now_ms, revision)| {
-                policy.observe(&at(now_ms, revision));
-                policy.due(QUOTA)
-            });
-        assert_eq!((due, policy.is_pending(QUOTA)), ([Some(5), None, Some(7)], false));
-        policy.revisions = NEVER;
-        policy.observe(&at(HOUR_MS, 9));
-        assert_eq!((policy.is_pending(QUOTA), policy.due(QUOTA)), (false, None));
+    fn no_pressure_overrides_what_the_user_has_set() {
+        const HOUR: Duration = Duration::from_secs(3_600);
+        // The first 150,000 of 200,000 revisions are an hour old, or none of them is.
+        let relief = |(revisions, time), (chosen, has_time), age_ms| {
+            let mut policy = policy(revisions, time);
+            policy.choose(ChosenHistory { revisions: chosen, has_time });
+            policy.observe(&at(HOUR_MS / 2, 150_000));
+            policy.observe(&at(HOUR_MS / 2 + age_ms, 200_000));
+            [QUOTA, DISK].map(|it| policy.relieve(it))
+        };
+        let (default, zero) = ((100_000, HOUR), Duration::ZERO);
+        for (config, chosen, expected) in [
+            (default, (None, false), [Some(150_000), Some(100_000)]),
+            (default, (Some(100_000), false), [None, Some(100_000)]),
+            (default, (None, true), [Some(150_000), None]),
+            (default, (Some(100_000), true), [None, None]),
+            // A program has changed the values.
+            ((99_000, HOUR / 2), (None, false), [None, None]),
+            ((100_000, zero), (None, true), [None, None]),
+            // etcd's flags: by revisions, by time, and no compaction.
+            ((1_000, zero), (Some(1_000), true), [None, None]),
+            ((1_000, zero), (Some(10), true), [Some(199_990), None]),
+            ((1_000, HOUR), (Some(0), true), [Some(150_000), None]),
+            ((usize::MAX, zero), (Some(usize::MAX), true), [None, None]),
+        ] {
+            assert_eq!(relief(config, chosen, HOUR_MS), expected, "{config:?}, {chosen:?}");
+        }
+        assert_eq!(relief((1_000, HOUR), (Some(0), true), 1), [None, None]);
     }
 }

@@ -6,7 +6,11 @@ use bytes::Bytes;
 use kv_state::{Reads, command, level::Level};
 use raft_core::{Micros, RoleKind};
 
-use super::{Consensus, history::Pressure};
+use super::{
+    Consensus,
+    history::{Pressure, Relief},
+};
+use crate::config::ChosenHistory;
 
 impl<W> Consensus<W> {
     /// Supplies the wall clock, as the time since the Unix epoch. Without it, revisions get no time.
@@ -31,6 +35,21 @@ impl<W> Consensus<W> {
         Pressure { on_disk: self.disk.is_short, on_quota: self.disk.quota.is_nearly_full() }
     }
 
+    /// Records which limits on the history the user has set.
+    pub fn choose_history(&mut self, chosen: ChosenHistory) {
+        self.history.choose(chosen);
+    }
+
+    /// Returns how far this node, if it leads, may compact the history because it lacks space.
+    pub fn relief(&self, now: Micros) -> Relief {
+        let pressure = self.pressure();
+        if self.role.role != RoleKind::Leader || !(pressure.on_disk || pressure.on_quota) {
+            return Relief::default();
+        }
+        let ages = Reads(&self.state).stored_ages();
+        self.history.relief(pressure, &ages, self.wall_clock.unix_ms(now))
+    }
+
     /// Returns when to log a tick. Sessions, history and leases expire by cluster time, even without writes.
     pub(super) fn tick_at(&self) -> Option<Micros> {
         let is_needed = self.applied.sessions > 0 || self.history.is_pending(self.pressure());
@@ -47,13 +66,8 @@ impl<W> Consensus<W> {
         }
         let [expiry, extension] = self.take_lease_commands();
         let leads = self.role.role == RoleKind::Leader;
-        let pressure = self.pressure();
-        let oldest = if leads && self.history.is_pending(pressure) {
-            self.history.take_due(
-                pressure,
-                &Reads(&self.state).stored_ages(),
-                self.wall_clock.unix_ms(now),
-            )
+        let oldest = if leads && self.history.is_pending(Pressure::default()) {
+            self.history.take_due(&Reads(&self.state).stored_ages(), self.wall_clock.unix_ms(now))
         } else {
             None
         };

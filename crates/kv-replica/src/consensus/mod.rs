@@ -18,7 +18,7 @@ mod disk;
 mod effects;
 mod errors;
 mod flush_policy;
-mod history;
+pub(crate) mod history;
 mod internal_commands;
 mod lease_requests;
 mod leases;

@@ -63,7 +63,7 @@ fn revision_age_survives_leader_change() {
 }
 
 #[test]
-fn low_disk_space_overrides_history_time() {
+fn low_disk_space_does_not_override_a_chosen_history_time() {
     let mut cluster = Cluster::with(1, 3, |config| {
         tune(config);
         config.storage.space_reserve_bytes = 1 << 20;
@@ -73,5 +73,7 @@ fn low_disk_space_overrides_history_time() {
     let vfs = cluster.node(1).vfs.clone();
     let used: u64 = vfs.files().iter().map(|file| vfs.content(file).unwrap().len() as u64).sum();
     vfs.set_capacity(Some(used + (3 << 20)));
+    assert_eq!(oldest(&mut cluster), 1);
+    cluster.idle(80);
     assert_eq!(oldest(&mut cluster), 201, "the last 100 revisions stay");
 }

@@ -309,9 +309,9 @@ pub static SETTINGS: &[Setting] = &[
         "One memory budget for request bodies, responses, streams, watches and password hashing over all protocols; by default, half of `node.memory`; capped at a quarter of the process's memory limit"),
 
     count!("history.revisions", "history-revisions", "KV_HISTORY_REVISIONS", history.revisions, 1_000..=1_000_000_000_000,
-        "Minimum number of old revisions kept for reads and watches; fewer if the quota is nearly full"),
+        "Minimum number of old revisions kept for reads and watches; unless it is set, fewer if the quota is nearly full"),
     duration!("history.time", "history-time", "KV_HISTORY_TIME", history.time, Duration::ZERO..=Duration::MAX,
-        "Minimum time that old revisions are kept; less if disk space is low"),
+        "Minimum time that old revisions are kept; unless it is set, less if disk space is low"),
     file_size!("history.backup-hold", "history-backup-hold", "KV_HISTORY_BACKUP_HOLD", operations.backup_hold_bytes, 0..=u64::MAX,
         "Maximum compacted history that is kept for a backup which has not saved it yet"),
 

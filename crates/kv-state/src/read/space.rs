@@ -1,6 +1,6 @@
 //! Measures the live data and the history by key prefix, without reading the values in blob files.
 
-use std::time::Instant;
+use std::{ops::Bound, time::Instant};
 
 use bytes::Bytes;
 use kv_types::{Fault, Sizes, SpacePage, SpaceRequest, SpaceSum};
@@ -58,5 +58,41 @@ impl Reads<'_> {
         }
         sum.add(request, &key, sizes);
         Ok(sum.into_page(None))
+    }
+
+    /// Estimates the bytes that are freed if the oldest revision that is kept advances from `from` to `to`. Visits every version.
+    ///
+    /// # Errors
+    /// `Storage`, or `Timeout` once `is_cancelled`.
+    pub fn history_bytes(
+        &self,
+        (from, to): (u64, u64),
+        is_cancelled: impl Fn() -> bool,
+    ) -> Result<u64, Fault> {
+        let (failed, view) = (|error: Error| self.storage(&error), self.newest().0);
+        let versions = view.versions(DATA, Bound::Unbounded, Bound::Unbounded);
+        let mut versions = versions.map_err(failed)?.sizes();
+        let (mut key, mut replaced_at) = (Vec::new(), None);
+        let (mut part, mut all, mut steps) = (0, 0, 0_u64);
+        while let Some(version) = versions.next().map_err(failed)? {
+            if version.key != key {
+                version.key.clone_into(&mut key);
+                replaced_at = None;
+            }
+            let revision = version.sequence.0;
+            let until = if version.value.is_some() { replaced_at } else { Some(revision) };
+            replaced_at = Some(revision);
+            all += version.stored_bytes;
+            if until.is_some_and(|until| from < until && until <= to) {
+                part += version.stored_bytes;
+            }
+            steps += 1;
+            if steps.is_multiple_of(VERSIONS_MAX) && is_cancelled() {
+                return Err(Fault::Timeout { node: self.node });
+            }
+        }
+        // The sizes of versions ignore the compression of their blocks.
+        let size = u128::from(self.engine().size().total());
+        Ok(u64::try_from(size * u128::from(part) / u128::from(all.max(1))).unwrap_or(u64::MAX))
     }
 }
