@@ -19,8 +19,9 @@ use crate::{
     },
     limits::{PAGE_ITEMS_MAX, TRANSACTION_BYTES_MAX},
     model::{
+        census::Survey,
         lease::{ATTACHMENT_BYTES, attachment, attachments_end},
-        partitions::META,
+        partitions::{DATA, META},
     },
     read::{delete_prefetch::Listing, reader::StateReader, response_size::item_bytes},
     txn::compare,
@@ -76,6 +77,8 @@ struct Scan {
     revision: Option<u64>,
     limit: Option<u64>,
     reads_values: bool,
+    /// Only counts, and so skips the keys that the census knows.
+    is_count: bool,
     /// Ends after one page of values.
     is_paged: bool,
     /// Ends at the first key that fails this comparison.
@@ -89,6 +92,7 @@ impl Scan {
             revision: None,
             limit: None,
             reads_values: false,
+            is_count: false,
             is_paged: false,
             check: None,
         }
@@ -104,7 +108,8 @@ impl Scan {
         };
         let reads_values = projection == Projection::KeyValues;
         let is_paged = mode == Mode::Snapshot && reads_values;
-        Self { revision, limit, reads_values, is_paged, ..Self::all(range) }
+        let is_count = projection == Projection::Count;
+        Self { revision, limit, reads_values, is_count, is_paged, ..Self::all(range) }
     }
 }
 
@@ -298,6 +303,8 @@ impl Step {
 #[derive(Clone, Copy, Debug, Default)]
 struct Usage {
     read_entries: u64,
+    /// The part of `read_entries` that the census knows. It counts against the budget, since another node may have to scan it.
+    known_entries: u64,
     read_bytes: usize,
     deleted_keys: u64,
     deleted_key_bytes: usize,
@@ -306,7 +313,7 @@ struct Usage {
 
 impl Usage {
     const fn entries(&self) -> u64 {
-        self.read_entries + self.deleted_keys
+        self.read_entries - self.known_entries + self.deleted_keys
     }
 }
 
@@ -330,11 +337,29 @@ impl Meter<'_> {
         // A future revision may exist by the time the command is applied.
         let past = scan.revision.and_then(|revision| self.reader.view_of(revision).ok());
         let view = past.unwrap_or_else(|| self.view.clone());
-        let (start, mut charged) = (self.used, Ok(()));
         // Without key blocks, values that are in a memtable here are read on a node that has flushed them.
         let with_values = scan.reads_values || self.reader.engine().formats() < Formats::KEY_BLOCKS;
+        if !scan.is_count || with_values || scan.limit.is_some() || scan.range.is_empty() {
+            return self.walk(&view, scan, &scan.range, with_values);
+        }
+        let Survey { keys, gaps } =
+            self.reader.census.lock().survey(&scan.range, view.sequence(DATA).0);
+        self.used.known_entries += keys;
+        self.read(keys, 0)?;
+        gaps.iter().try_for_each(|gap| self.walk(&view, scan, gap, false))
+    }
+
+    /// Charges the entries that a scan visits in one part of its range.
+    fn walk(
+        &mut self,
+        view: &View,
+        scan: &Scan,
+        range: &KeyRange,
+        with_values: bool,
+    ) -> Result<(), Fault> {
+        let (start, mut charged) = (self.used, Ok(()));
         let (walked, engine) = perf::measure(|| {
-            compare::scan_parts(&view, &scan.range, with_values, |mut found| {
+            compare::scan_parts(view, range, with_values, |mut found| {
                 let value = if scan.reads_values { found.value_len } else { found.bytes_at_hand };
                 charged = self.read(1, item_bytes(found.key(), &[]) + value);
                 let row = found.row(scan.reads_values && scan.check.is_some())?;

@@ -294,9 +294,9 @@ impl<'a> Replay<'a> {
                 (&WriteSet::new(self.writes.revision), &self.reader.past(requested)?)
             }
         };
-        // The census does not know the buffered writes.
-        if read.projection == Projection::Count && !writes.has_written() {
-            let count = self.reader.count(view, read.range, read.limit, None)?;
+        if read.projection == Projection::Count {
+            let count_before = |part: &KeyRange, limit| self.reader.count(view, part, limit, None);
+            let count = writes.count_with(read.range, read.limit, count_before)?;
             return self.size.admit(Response::Count { revision: writes.revision, count });
         }
         let failed = |error: ApplyError| self.reader.storage(&error);

@@ -125,6 +125,43 @@ fn scans_are_charged_for_keys_bytes_and_tombstones() {
 }
 
 #[test]
+fn count_after_writes_comes_from_the_census_and_still_counts_against_the_limit() {
+    let mut node = Node::at(Level::FIVE);
+    node.fill(90, 1, 0);
+    let put = |key| OrderedOperation::Put(Update { key, ..Update::default() });
+    let keys = |from, to| KeyRange { start: key(from), end: Some(key(to)) };
+    let count = |limit| read(all(), Projection::Count, limit);
+    let counting = || ordered([put(key(0)), count(None)]);
+    let scanned = |node: &Node| {
+        let footprint = Footprint::of(&encode(counting())).unwrap();
+        footprint.check(&node.0.reader(), BUDGET, &|_entries| false).unwrap()
+    };
+    assert_eq!(scanned(&node), 91);
+    node.write(counting()).unwrap();
+    assert_eq!(scanned(&node), 1, "only the key of the put is read");
+    assert!(!node.admits(ordered([put(key(0)), count(None), count(None)])));
+
+    let steps = [
+        (put(key(100)), 91),
+        (put(key(5)), 91),
+        (OrderedOperation::Delete(keys(3, 13)), 81),
+        (put(key(7)), 82),
+        (OrderedOperation::Delete(keys(80, 200)), 71),
+        (put(key(20)), 71),
+    ];
+    let expected = Vec::from_iter(steps.iter().flat_map(|it| [it.1, it.1.min(75)]));
+    let operations = steps.into_iter().flat_map(|it| [it.0, count(None), count(Some(75))]);
+    let Ok(Response::Transaction { result, .. }) = node.write(ordered(operations)) else {
+        panic!("not a transaction")
+    };
+    let counts = result.results.iter().filter_map(|it| {
+        let Response::Count { count, .. } = it else { return None };
+        Some(*count)
+    });
+    assert_eq!(Vec::from_iter(counts), expected);
+}
+
+#[test]
 fn with_key_blocks_counts_are_not_charged_for_values() {
     let mut node = Node::at(Level::FIVE);
     node.fill(4, 100 << 10, 0);

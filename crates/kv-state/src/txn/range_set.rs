@@ -25,6 +25,13 @@ impl RangeSet {
 
     /// Adds a range, and returns the parts of it that were not yet covered.
     pub(crate) fn add(&mut self, range: &KeyRange) -> Vec<KeyRange> {
+        let parts = self.uncovered(range);
+        self.0.extend(parts.iter().map(|part| (part.start.clone(), part.end.clone())));
+        parts
+    }
+
+    /// Returns the parts of a range that are not covered.
+    pub(crate) fn uncovered(&self, range: &KeyRange) -> Vec<KeyRange> {
         let mut parts = Vec::new();
         let mut start = range.start.clone();
         while range.end.as_ref().is_none_or(|end| start < *end) {
@@ -41,7 +48,6 @@ impl RangeSet {
             let Some(end) = end else { break };
             start = end;
         }
-        self.0.extend(parts.iter().map(|part| (part.start.clone(), part.end.clone())));
         parts
     }
 }

@@ -286,6 +286,28 @@ impl<'a> WriteSet<'a> {
         Ok(count)
     }
 
+    /// Counts the keys of a range up to `limit`, including buffered writes. `count_before` does the same for the state before the
+    /// transaction, and need not visit each key.
+    pub(crate) fn count_with<E>(
+        &self,
+        range: &KeyRange,
+        limit: Option<u64>,
+        count_before: impl Fn(&KeyRange, Option<u64>) -> Result<u64, E>,
+    ) -> Result<u64, E> {
+        if range.is_empty() {
+            return Ok(0);
+        }
+        let (mut count, mut replaced) = (0, 0);
+        for (key, write) in self.keys_in(range) {
+            count += u64::from(write.now.is_some());
+            replaced += u64::from(write.before.is_some() && !self.deleted_ranges.contains(key));
+        }
+        for part in self.deleted_ranges.uncovered(range) {
+            count += count_before(&part, limit.map(|limit| limit.saturating_add(replaced)))?;
+        }
+        Ok((count - replaced).min(limit.unwrap_or(u64::MAX)))
+    }
+
     /// Measures the keys that a read returns, without holding them. It stops early once they exceed the limit for a response.
     /// The applier records the result in a session, so it must never change.
     pub(crate) fn measure(
