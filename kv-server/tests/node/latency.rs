@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use kv_client::Client;
+use futures::future::try_join_all;
+use kv_client::{Client, Relation, prefix, transaction};
 use kv_testbed::{Cluster, Links, Setup, TIMEOUT, until};
 use raft_rpc::{Request, Response, SessionTag, WriteOperation, WriteRequest};
 use tokio::time::Instant;
@@ -76,5 +77,28 @@ fn advice_tells_a_slow_disk_from_a_slow_network() {
         (1..=3).for_each(|id| cluster.disk(id).set_sync_time(Duration::ZERO));
         slow_down_network(cluster);
         write_until_blamed(&kv, NETWORK, DISK).await;
+    });
+}
+
+#[test]
+fn scanning_transactions_share_their_round_trips() {
+    const ONE_WAY: Duration = Duration::from_millis(40);
+    Setup::nodes(3).run(async |cluster| {
+        let kv = cluster.client();
+        kv.put_many((0..5_000).map(|number| (format!("q/{number}"), ""))).await.unwrap();
+        cluster.network().set_links(Links { latency: ONE_WAY, ..Links::default() });
+        for id in cluster.ids() {
+            let kv = cluster.client_of(id);
+            kv.put("session", "").await.unwrap();
+            let transact = async |number| {
+                let are_old =
+                    transaction::each_of(prefix("q/")).revision_is(Relation::Less, u64::MAX);
+                let put = transaction::put(format!("w/{number}"), "");
+                kv.txn().when([are_old]).then([put]).commit().await
+            };
+            let begun = Instant::now();
+            try_join_all((0..100).map(transact)).await.unwrap();
+            assert!(begun.elapsed() < 10 * ONE_WAY, "{:?} through node {id}", begun.elapsed());
+        }
     });
 }

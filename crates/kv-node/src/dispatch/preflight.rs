@@ -3,8 +3,8 @@
 //! A potentially expensive command is measured first, off the apply thread, and rejected if it would stall other writes
 //! (see [`Footprint`]). Other commands may overtake it meanwhile.
 //!
-//! The applier repeats the scans of such a command, and nothing can overtake it there. So each user has a budget for the entries that
-//! its unapplied commands will scan, and further ones wait here. Those that scan little, such as a lock's, need none.
+//! The applier repeats the scans of such a command, so they pass the node's scan gate. Those that scan little, such as a lock's, and
+//! revocations never wait there.
 //!
 //! While the store is damaged, every command is checked for reads of the damaged keys. If no member has an intact copy, no
 //! node could apply such a command, or any entry after it.
@@ -21,7 +21,7 @@ use kv_state::{Budget, Footprint, NOBODY, Reads, StateReader, UserId, command::s
 use kv_types::{Fault, Overload, Threshold};
 use parking_lot::Mutex;
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, oneshot},
+    sync::{Semaphore, oneshot},
     time::{Instant, sleep, timeout_at},
 };
 
@@ -38,8 +38,6 @@ const FAST_LANE_TIME: Duration = Duration::from_millis(20);
 const FAST_LANE_THREADS: usize = 2;
 /// A command that scans at most this many entries is light.
 const LIGHT_ENTRIES: Threshold = Threshold::new("light scan", 1 << 10);
-/// The entries that the unapplied commands of one user may scan, which takes about 10 ms. A larger command needs all of them.
-const USER_ENTRIES: Threshold = Threshold::new("unapplied scans", 1 << 16);
 /// Bytes of the commands that wait to be measured.
 const QUEUE_BYTES: usize = 128 << 20;
 /// The memory that a waiting command takes beyond its own bytes.
@@ -48,6 +46,13 @@ const TASK_BYTES: usize = 2 << 10;
 /// The time for which a command waits for the repair of its keys, and the interval between its checks.
 const REPAIR_TIME: Duration = Duration::from_secs(1);
 const REPAIR_POLL: Duration = Duration::from_millis(50);
+
+/// The kind of a command that must be measured.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Kind {
+    Revocation,
+    Scan,
+}
 
 /// The queue and threads for measuring commands.
 #[derive(Debug)]
@@ -60,23 +65,10 @@ pub(crate) struct Preflight {
     slow_lane: Arc<Semaphore>,
     /// The users whose commands are waiting or being measured.
     scanners: Mutex<BTreeMap<UserId, Weak<Semaphore>>>,
-    /// The users who have unapplied scans.
-    budgets: Mutex<BTreeMap<UserId, Weak<Semaphore>>>,
 }
 
-/// Returns the semaphore of a user, which lasts while it is in use.
-fn semaphore_of(
-    users: &Mutex<BTreeMap<UserId, Weak<Semaphore>>>,
-    user: UserId,
-    permits: usize,
-) -> Arc<Semaphore> {
-    let mut users = users.lock();
-    users.get(&user).and_then(Weak::upgrade).unwrap_or_else(|| {
-        users.retain(|_, it| it.strong_count() > 0);
-        let semaphore = Arc::new(Semaphore::new(permits));
-        users.insert(user, Arc::downgrade(&semaphore));
-        semaphore
-    })
+fn user_of(command: &[u8]) -> UserId {
+    signer_of(command).unwrap_or(NOBODY)
 }
 
 impl Preflight {
@@ -93,7 +85,6 @@ impl Preflight {
             fast_lane: Arc::new(Semaphore::new(FAST_LANE_THREADS)),
             slow_lane: Arc::new(Semaphore::new(1)),
             scanners: Mutex::default(),
-            budgets: Mutex::default(),
         }
     }
 
@@ -105,26 +96,23 @@ impl Preflight {
     ) {
         let mut cheap = Vec::with_capacity(proposals.len());
         let is_damaged = self.state.is_damaged();
-        for mut proposal in proposals {
-            let footprint = Footprint::of(&proposal.command);
-            if footprint.is_none() && !is_damaged {
+        for proposal in proposals {
+            let kind = Footprint::of(&proposal.command)
+                .map(|it| if it.revokes_lease() { Kind::Revocation } else { Kind::Scan });
+            if kind.is_none() && !is_damaged {
                 cheap.push(proposal);
                 continue;
             }
             let this = Arc::clone(self);
             drop(kv_runtime::spawn(async move {
-                match this.admit(&proposal.command, footprint, deadline).await {
-                    Ok(scans) => {
-                        if let Waiter::Write(slot) = &mut proposal.waiter {
-                            slot.scans = scans;
-                        }
-                        this.enqueue(vec![proposal], deadline);
-                    }
+                match this.admit(&proposal.command, kind, deadline).await {
+                    Ok(()) => this.enqueue(vec![proposal], deadline),
                     Err(error) => proposal.waiter.answer(Err(error)),
                 }
             }));
         }
         if !cheap.is_empty() {
+            self.consensus.scans.on_writes(cheap.iter().map(|it| user_of(&it.command)));
             self.enqueue(cheap, deadline);
         }
     }
@@ -142,13 +130,13 @@ impl Preflight {
         }
     }
 
-    /// Returns the share of its user's budget that a command takes.
+    /// Waits until a command may be proposed.
     async fn admit(
         self: &Arc<Self>,
         command: &Bytes,
-        footprint: Option<Footprint>,
+        kind: Option<Kind>,
         deadline: Instant,
-    ) -> Result<Option<OwnedSemaphorePermit>, Fault> {
+    ) -> Result<(), Fault> {
         let node = self.local.node();
         let bytes = u32::try_from(command.len() + TASK_BYTES).unwrap_or(u32::MAX);
         let Ok(_queued) = self.queue.try_acquire_many(bytes) else {
@@ -158,64 +146,69 @@ impl Preflight {
         let timeout = deadline.saturating_duration_since(Instant::now()) * 3 / 4;
         let deadline = Instant::now() + timeout;
         self.await_readable(command, deadline).await?;
-        let Some(footprint) = footprint.map(Arc::new) else { return Ok(None) };
-        let user = signer_of(command).unwrap_or(NOBODY);
-        let admitted = async {
-            let entries = self.measure(&footprint, user, deadline).await?;
-            if entries <= LIGHT_ENTRIES.get() as u64 || footprint.revokes_lease() {
-                return Ok(None);
-            }
-            let budget = semaphore_of(&self.budgets, user, USER_ENTRIES.get());
-            let share = u32::try_from(entries.min(USER_ENTRIES.get() as u64)).unwrap_or(u32::MAX);
-            Ok(budget.acquire_many_owned(share).await.ok())
-        };
-        match timeout_at(deadline, admitted).await.unwrap_or(Err(Fault::Timeout { node })) {
+        let Some(kind) = kind else { return Ok(()) };
+        let measured = timeout_at(deadline, self.measure(command, kind, deadline)).await;
+        match measured.unwrap_or(Err(Fault::Timeout { node })) {
             // The measurement has found new damage.
-            Err(Fault::Storage { .. }) => {
-                self.await_readable(command, deadline).await.map(|()| None)
-            }
+            Err(Fault::Storage { .. }) => self.await_readable(command, deadline).await,
             admitted => admitted,
         }
     }
 
-    /// Returns the entries that a command scans. Each attempt allows more than the last, so that no command waits for a much
-    /// larger one.
+    /// Measures a command. Each attempt allows more than the last, so that no command waits for a much larger one.
     async fn measure(
         self: &Arc<Self>,
-        footprint: &Arc<Footprint>,
-        user: UserId,
+        command: &Bytes,
+        kind: Kind,
         deadline: Instant,
-    ) -> Result<u64, Fault> {
+    ) -> Result<(), Fault> {
+        let (user, gate) = (user_of(command), &self.consensus.scans);
         let light = LIGHT_ENTRIES.get() as u64;
-        if let Some(entries) =
-            self.attempt(&self.fast_lane, footprint, FAST_LANE_TIME, light).await?
-        {
-            return Ok(entries);
+        if self.attempt(&self.fast_lane, command, FAST_LANE_TIME, light).await? {
+            gate.on_writes([user]);
+            return Ok(());
         }
         // One user must not occupy all threads of the fast lane.
-        let scanner = semaphore_of(&self.scanners, user, 1).acquire_owned().await;
-        let measured = self.attempt(&self.fast_lane, footprint, FAST_LANE_TIME, u64::MAX).await?;
-        drop(scanner);
-        if let Some(entries) = measured {
-            return Ok(entries);
+        let turn = self.scanner(user).acquire_owned().await;
+        gate.on_scan(user);
+        if kind == Kind::Scan {
+            gate.pass(user).await;
         }
+        if self.attempt(&self.fast_lane, command, FAST_LANE_TIME, u64::MAX).await? {
+            return Ok(());
+        }
+        // Otherwise, the user's commands would gather in the slow lane, beyond the gate.
+        let _turn = gate.delays_others(user).then_some(turn);
         let time = deadline.saturating_duration_since(Instant::now());
-        let measured = self.attempt(&self.slow_lane, footprint, time, u64::MAX).await?;
-        measured.ok_or(Fault::Timeout { node: self.local.node() })
+        let is_measured = self.attempt(&self.slow_lane, command, time, u64::MAX).await?;
+        is_measured.then_some(()).ok_or(Fault::Timeout { node: self.local.node() })
     }
 
-    /// Measures a command on a thread of `lane`. Returns `None` if that takes longer than `time`, or more than `entries_max`.
+    /// Returns the semaphore of a user, which lasts while it is in use.
+    fn scanner(&self, user: UserId) -> Arc<Semaphore> {
+        let mut users = self.scanners.lock();
+        users.get(&user).and_then(Weak::upgrade).unwrap_or_else(|| {
+            users.retain(|_, it| it.strong_count() > 0);
+            let semaphore = Arc::new(Semaphore::new(1));
+            users.insert(user, Arc::downgrade(&semaphore));
+            semaphore
+        })
+    }
+
+    /// Measures a command on a thread of `lane`. Returns `false` if that takes longer than `time`, or more than `entries_max`.
     async fn attempt(
         self: &Arc<Self>,
         lane: &Arc<Semaphore>,
-        footprint: &Arc<Footprint>,
+        command: &Bytes,
         time: Duration,
         entries_max: u64,
-    ) -> Result<Option<u64>, Fault> {
+    ) -> Result<bool, Fault> {
         let (permit, this) = (Arc::clone(lane).acquire_owned().await, Arc::clone(self));
-        let footprint = Arc::clone(footprint);
+        let command = command.clone();
         let (abandoned, _waiting) = oneshot::channel::<()>();
         let checked = kv_runtime::spawn_blocking(move || {
+            // Decoded only now: a small operation then takes tens of times its length, which the queue does not count.
+            let Some(footprint) = Footprint::of(&command) else { return Ok(0) };
             let (_permit, until) = (permit, Instant::now() + time);
             let is_late = |entries| {
                 entries > entries_max
@@ -226,8 +219,8 @@ impl Preflight {
             footprint.check(&this.state, Budget::default(), &is_late)
         });
         match checked.await {
-            Ok(Err(Fault::Timeout { .. })) => Ok(None),
-            Ok(verdict) => verdict.map(Some),
+            Ok(Err(Fault::Timeout { .. })) => Ok(false),
+            Ok(verdict) => verdict.map(|_entries| true),
             Err(_cancelled) => Err(Fault::ShuttingDown { node: self.local.node() }),
         }
     }

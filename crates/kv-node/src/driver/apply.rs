@@ -64,11 +64,13 @@ impl Driver for ApplyDriver {
     fn step(&mut self, work: &mut Vec<Self::Work>) -> Step {
         self.jobs.extend(work.drain(..));
         let is_single = self.jobs.len() == 1;
+        self.consensus.scans.begin_step();
         while !self.has_failed
             && let Some(job) = self.applier.next_job(&mut self.jobs)
         {
             self.handle(job, is_single);
         }
+        self.consensus.scans.end_step();
         if self.has_failed {
             return Step::Stop;
         }

@@ -5,6 +5,7 @@ pub mod data_age;
 pub(crate) mod forwarded;
 pub mod leader_state;
 pub mod pending;
+mod scan_gate;
 pub mod work;
 pub mod write_queue;
 
@@ -23,6 +24,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use self::{
     data_age::DataAge,
     forwarded::ForwardedWrites,
+    scan_gate::ScanGate,
     work::{RollCallWork, Work},
     write_queue::WriteQueue,
 };
@@ -52,6 +54,7 @@ pub struct ConsensusHandle {
     pub(crate) is_counting_prefixes: watch::Sender<bool>,
     /// The writes that wait for their turn.
     pub writes: Arc<WriteQueue>,
+    pub(crate) scans: ScanGate,
     /// The forwarded writes that this node may apply before the leader responds.
     pub(crate) forwarded: Arc<ForwardedWrites>,
     pub(crate) data_age: DataAge,
@@ -104,6 +107,7 @@ impl ConsensusHandle {
             level: watch::Sender::new(level),
             is_counting_prefixes: watch::Sender::new(false),
             writes: Arc::new(WriteQueue::new(clock)),
+            scans: ScanGate::default(),
             forwarded: Arc::default(),
             data_age: DataAge::new(clock),
             leader_state: leader_state::LeaderState::default(),

@@ -158,7 +158,7 @@ impl Batch {
 
     /// Returns the slot of request `index`. Must be called at most once per index.
     pub(crate) fn slot(self: &Arc<Self>, index: usize) -> Slot {
-        Slot { batch: Some(Arc::clone(self)), index, caller: Caller::NODE, turn: None, scans: None }
+        Slot { batch: Some(Arc::clone(self)), index, caller: Caller::NODE, turn: None }
     }
 
     /// Waits until all slots are filled or `deadline` passes. Unfilled slots yield `None`.
@@ -236,8 +236,6 @@ pub struct Slot {
     index: usize,
     caller: Caller,
     pub(super) turn: Option<Turn>,
-    /// The scans of a write, which count against its user until it is applied.
-    pub(crate) scans: Option<tokio::sync::OwnedSemaphorePermit>,
 }
 
 impl Slot {
