@@ -2,13 +2,14 @@
 //!
 //! When the decoder of a native connection sees the length of a large request, the socket is not read until that much memory
 //! is reserved. The request holds its reservation until it has a response. Requests up to [`SMALL`] need none, because their
-//! number is limited.
+//! number is limited. A sender that stalls while others wait for its memory loses its connection.
 
 use std::{
     io,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use futures::future::BoxFuture;
@@ -16,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     sync::{OwnedSemaphorePermit, Semaphore},
+    time::{Sleep, sleep},
 };
 
 use crate::Io;
@@ -24,6 +26,8 @@ use crate::Io;
 const SMALL: usize = 64 << 10;
 /// The granularity of reservations, in bytes.
 const UNIT: usize = 256;
+/// A sender is stalled if it has memory for a request, and sends nothing for this long.
+const STALL_TIME: Duration = Duration::from_secs(3);
 
 /// A memory budget. Clones share it.
 #[derive(Clone, Debug)]
@@ -127,7 +131,8 @@ impl RequestMemory {
     #[doc(hidden)]
     pub fn connect(&self, io: Io) -> (Io, MemoryGrant) {
         let grant = MemoryGrant(Arc::default());
-        let reader = Reader { io, memory: self.clone(), grant: grant.clone(), reserving: None };
+        let (reserving, silence) = (None, None);
+        let reader = Reader { io, memory: self.clone(), grant: grant.clone(), reserving, silence };
         (Box::new(reader), grant)
     }
 }
@@ -172,9 +177,25 @@ struct Reader {
     memory: RequestMemory,
     grant: MemoryGrant,
     reserving: Option<BoxFuture<'static, Reservation>>,
+    silence: Option<Pin<Box<Sleep>>>,
 }
 
 impl Reader {
+    /// Completes when the sender has stalled, and the budget is exhausted.
+    fn poll_stalled(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
+        loop {
+            ready!(
+                self.silence.get_or_insert_with(|| Box::pin(sleep(STALL_TIME))).as_mut().poll(cx)
+            );
+            self.silence = None;
+            // A waiter takes whatever is free.
+            if self.memory.free.available_permits() == 0 {
+                let reason = "a request has stalled while others wait for its memory";
+                return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, reason));
+            }
+        }
+    }
+
     fn io(&mut self) -> Pin<&mut Io> {
         Pin::new(&mut self.io)
     }
@@ -186,7 +207,10 @@ impl AsyncRead for Reader {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let wanted = self.grant.0.lock().wanted;
+        let (wanted, is_held) = {
+            let state = self.grant.0.lock();
+            (state.wanted, state.held.is_some())
+        };
         if wanted > 0 {
             let this = &mut *self;
             let reserving = this.reserving.get_or_insert_with(|| {
@@ -197,7 +221,12 @@ impl AsyncRead for Reader {
             this.reserving = None;
             *this.grant.0.lock() = State { wanted: 0, held };
         }
-        self.io().poll_read(cx, buf)
+        let read = self.io().poll_read(cx, buf);
+        if read.is_pending() && (is_held || wanted > 0) {
+            return self.poll_stalled(cx).map(Err);
+        }
+        self.silence = None;
+        read
     }
 }
 
@@ -251,6 +280,22 @@ mod tests {
         assert_eq!(second_io.read_u8().await.unwrap(), b'2');
         drop((second_io, second_room));
         assert_eq!(memory.used(), 0, "a connection that breaks gives it back");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_sender_loses_its_memory_only_to_another() {
+        let memory = RequestMemory::new(200 * KIB);
+        let (_client, node) = tokio::io::duplex(1);
+        let (mut io, grant) = memory.connect(Box::new(node));
+        grant.ask(150 * KIB);
+        assert!(tokio::time::timeout(5 * STALL_TIME, io.read_u8()).await.is_err());
+        let stalled = async move {
+            let error = io.read_u8().await.unwrap_err();
+            drop((io, grant));
+            error.kind()
+        };
+        let (kind, _reserved) = tokio::join!(stalled, memory.reserve(100 * KIB));
+        assert_eq!(kind, io::ErrorKind::TimedOut);
     }
 
     #[tokio::test]

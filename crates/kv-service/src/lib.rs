@@ -79,6 +79,7 @@ pub use self::{
 pub use kv_node::{
     base::{
         account::{Account, Charge},
+        body_memory::BodyMemory,
         client_gate::ClientGate,
         memory::{MemoryBudget, MemoryUse},
         offload::Offload,

@@ -186,7 +186,7 @@ fn lobby(
         node: SetOnce::new(),
         progress,
         tls,
-        http: operations.http.then(|| HttpOptions::for_clients(&operations.listen)),
+        http: operations.http.then(|| HttpOptions::for_clients(operations)),
         client_connections_max: config.limits.connections.min(shares.clients),
         peer_connections_max: shares.peers,
         handshakes_max: shares.strangers,

@@ -19,8 +19,8 @@ use hyper::{
     body::Frame,
     header::{CONTENT_TYPE, HeaderName, HeaderValue},
 };
-use kv_net::{IncomingBody, Reservation, WakeFlag};
-use kv_service::Operation;
+use kv_net::{IncomingBody, WakeFlag};
+use kv_service::{BodyMemory, MemoryBudget, Operation};
 use kv_types::Threshold;
 use prost::Message;
 use tokio::time::Instant;
@@ -33,7 +33,7 @@ use crate::{
         gzip,
         memory::{CallPermit, Cover, meter},
         reply::{Encoded, Reply},
-        request_body::{RequestBody, deadline, message_bytes_max, reserve_body, reserve_items},
+        request_body::{RequestBody, cover, deadline, message_bytes_max},
         txn_items::{count_fields, count_txn_items},
     },
 };
@@ -50,11 +50,11 @@ pub(crate) async fn read_one<Q: Message + Default>(
     caller: &Caller,
     body: IncomingBody,
     permit: &Arc<CallPermit>,
-) -> GrpcResult<(Q, Reservation)> {
-    let (mut body, deadline) = (RequestBody::new(body, Arc::clone(permit)), deadline());
-    let message = read(caller, &mut body, deadline).await?;
+) -> GrpcResult<(Q, BodyMemory)> {
+    let mut body = RequestBody::new(caller, body, permit);
+    let message = read(caller, &mut body, deadline()).await?;
     // Dropping an unfinished body would reset the stream.
-    let rest = body.fill(caller, 1, Some(deadline)).await?;
+    let rest = body.fill(caller, 1, Some(deadline())).await?;
     match (message, rest) {
         (Some(message), []) => Ok(message),
         _ => Err(rejected(Status::internal("expected exactly one message"))),
@@ -67,15 +67,13 @@ pub(crate) fn read_all<Q: Message + Default + 'static>(
     body: IncomingBody,
     permit: &Arc<CallPermit>,
 ) -> impl Stream<Item = GrpcResult<Q>> + Send + Unpin + use<Q> {
-    let messages = stream::try_unfold(
-        (caller, RequestBody::new(body, Arc::clone(permit))),
-        |(caller, mut body)| async {
-            // A stream may be idle between messages.
-            body.fill(&caller, 1, None).await?;
-            let message = read(&caller, &mut body, deadline()).await?;
-            Ok(message.map(|(message, _memory)| (message, (caller, body))))
-        },
-    );
+    let body = RequestBody::new(&caller, body, permit);
+    let messages = stream::try_unfold((caller, body), |(caller, mut body)| async {
+        // A stream may be idle between messages.
+        body.fill(&caller, 1, None).await?;
+        let message = read(&caller, &mut body, deadline()).await?;
+        Ok(message.map(|(message, _memory)| (message, (caller, body))))
+    });
     // Its task is woken for every response as well.
     let (mut messages, woken) = (messages.boxed(), WakeFlag::default());
     stream::poll_fn(move |context| woken.poll_and_arm(context, |it| messages.poll_next_unpin(it)))
@@ -85,7 +83,7 @@ async fn read<Q: Message + Default>(
     caller: &Caller,
     body: &mut RequestBody,
     deadline: Instant,
-) -> GrpcResult<Option<(Q, Reservation)>> {
+) -> GrpcResult<Option<(Q, BodyMemory)>> {
     let truncated = || rejected(Status::internal("the request ends within a message"));
     let prefix = body.fill(caller, PREFIX_BYTES, Some(deadline)).await?;
     if prefix.is_empty() {
@@ -100,32 +98,45 @@ async fn read<Q: Message + Default>(
     {
         return Err(truncated());
     }
-    let (frame, mut memory) = body.take(PREFIX_BYTES + length);
+    let (frame, mut memory) = body.take(caller, PREFIX_BYTES + length);
     let mut message = frame.slice(PREFIX_BYTES..);
     if is_compressed {
-        message = gzip::decompress(&message, |size| {
-            check_length(caller, size)?;
-            reserve_body(caller, body.permit(), &mut memory, length + size)
-        })?;
+        message = Box::pin(decompress(caller, &message, &mut memory)).await?;
     }
     let items = if caller.operation == Operation::Transaction {
         count_txn_items(&message)
     } else {
         count_fields(&message)
     };
-    memory.merge(reserve_items(caller, items)?);
+    cover(caller, &mut memory, message.len().max(frame.len()), items).await?;
     Ok(Some((Q::decode(message).map_err(|error| rejected(internal(error)))?, memory)))
 }
 
-fn check_length(caller: &Caller, length: usize) -> GrpcResult<()> {
+/// Decompresses a message once there is memory for the size that it announces, or for the largest if that is wrong.
+async fn decompress(caller: &Caller, message: &[u8], memory: &mut BodyMemory) -> GrpcResult<Bytes> {
     let limit = message_bytes_max(caller);
-    if length <= limit {
-        return Ok(());
+    let mut size = gzip::announced_size(message).min(limit);
+    loop {
+        // While it waits, it takes only its compressed size.
+        let plain = if size > MemoryBudget::SMALL { 2 * size } else { 0 };
+        let covered = memory.cover(caller.service().memory(), message.len(), plain).await;
+        covered.map_err(|error| caller.reject(&error))?;
+        match gzip::decompress(message, size)? {
+            Some(plain) => return Ok(plain),
+            None if size < limit => size = limit,
+            None => return Err(too_long(caller, limit + 1)),
+        }
     }
+}
+
+fn check_length(caller: &Caller, length: usize) -> GrpcResult<()> {
+    if length <= message_bytes_max(caller) { Ok(()) } else { Err(too_long(caller, length)) }
+}
+
+fn too_long(caller: &Caller, length: usize) -> Status {
+    let limit = message_bytes_max(caller);
     drop(caller.reject_size(length, limit, "etcd.max-request-bytes"));
-    Err(Status::resource_exhausted(format!(
-        "grpc: received message larger than max ({limit} bytes)"
-    )))
+    Status::resource_exhausted(format!("grpc: received message larger than max ({limit} bytes)"))
 }
 
 /// Returns the response to a unary call.

@@ -12,8 +12,6 @@ use crate::errors::GrpcResult;
 
 pub(crate) const ENCODING: &str = "grpc-encoding";
 
-/// The output of one step of decompression. Memory is reserved between steps.
-const STEP_BYTES: usize = 32 << 10;
 /// The sizes of the responses that are compressed. Smaller ones gain nothing, and larger ones would stall the network thread.
 const COMPRESSED_BYTES: std::ops::RangeInclusive<usize> = 1 << 10..=2 << 20;
 
@@ -28,25 +26,21 @@ pub(crate) fn is_requested(headers: &HeaderMap) -> GrpcResult<bool> {
     }
 }
 
-/// Decompresses a message. After each step, `admit` gets the size so far, and may reject the message.
-pub(crate) fn decompress(
-    message: &[u8],
-    mut admit: impl FnMut(usize) -> GrpcResult<()>,
-) -> GrpcResult<Bytes> {
-    let (mut decoder, mut plain) = (MultiGzDecoder::new(message), Vec::new());
-    loop {
-        let read =
-            decoder.by_ref().take(STEP_BYTES as u64).read_to_end(&mut plain).map_err(|error| {
-                Status::internal(format!(
-                    "grpc: failed to decompress the received message: {error}"
-                ))
-            })?;
-        admit(plain.len())?;
-        if read < STEP_BYTES {
-            plain.shrink_to_fit();
-            return Ok(plain.into());
-        }
-    }
+/// Returns the size in the trailer of a message. It covers only the last member, and the sender may have forged it.
+pub(crate) fn announced_size(message: &[u8]) -> usize {
+    message.last_chunk().map_or(0, |size| u32::from_le_bytes(*size) as usize)
+}
+
+/// Decompresses a message, unless it has more than `limit` bytes.
+pub(crate) fn decompress(message: &[u8], limit: usize) -> GrpcResult<Option<Bytes>> {
+    let mut plain = Vec::new();
+    MultiGzDecoder::new(message).take(limit as u64 + 1).read_to_end(&mut plain).map_err(
+        |error| {
+            Status::internal(format!("grpc: failed to decompress the received message: {error}"))
+        },
+    )?;
+    plain.shrink_to_fit();
+    Ok((plain.len() <= limit).then(|| plain.into()))
 }
 
 /// Compresses the gRPC frame that starts at `start` and extends to the end of `data`, if that is worthwhile.
@@ -74,28 +68,24 @@ mod tests {
 
     #[test]
     fn frames_round_trip() {
-        for length in [2_000, STEP_BYTES - 4, 3 * STEP_BYTES] {
+        for length in [2_000, 100_000] {
             let frame = etcd_wire::framed(&"a".repeat(length));
             let mut data = [b"earlier", &*frame].concat();
             compress_frame(&mut data, 7);
             let (prefix, message) = data[7..].split_at(PREFIX_BYTES);
             let expected = Prefix { is_compressed: true, length: message.len() };
             assert_eq!(Prefix::decode(prefix), Some(expected));
-            assert!(decompress(message, |_size| Ok(())).unwrap() == frame[PREFIX_BYTES..]);
-            assert!(
-                decompress(&message[..message.len() - 1], |_size| Ok(())).is_err(),
-                "truncated"
-            );
+            let size = announced_size(message);
+            assert!(decompress(message, size).unwrap().unwrap() == frame[PREFIX_BYTES..]);
+            assert!(decompress(&message[..message.len() - 1], size).is_err(), "truncated");
         }
     }
 
     #[test]
     fn decompression_stops_at_the_limit() {
-        let (message, mut largest) = (compress(&vec![0; 8 << 20]).unwrap(), 0);
-        let result = decompress(&message, |size| {
-            largest = size;
-            if size > 100_000 { Err(Status::resource_exhausted("")) } else { Ok(()) }
-        });
-        assert!(result.is_err() && largest <= 100_000 + STEP_BYTES, "{largest}");
+        let message = compress(&vec![0; 8 << 20]).unwrap();
+        assert_eq!(decompress(&message, (8 << 20) - 1).unwrap(), None);
+        let truncated = &message[..message.len() / 2];
+        assert_eq!(decompress(truncated, 100_000).unwrap(), None, "the rest is not read");
     }
 }

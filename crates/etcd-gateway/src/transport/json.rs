@@ -10,7 +10,8 @@ use hyper::{
     body::Frame,
     header::{CONTENT_TYPE, HeaderValue, ORIGIN},
 };
-use kv_net::{IncomingBody, Reservation};
+use kv_net::IncomingBody;
+use kv_service::BodyMemory;
 use prost::Message;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Deserializer, json};
@@ -23,7 +24,7 @@ use crate::{
     transport::{
         memory::{CallPermit, Cover, meter},
         reply::{Encoded, Reply},
-        request_body::{RequestBody, deadline, message_bytes_max, reserve_items},
+        request_body::{RequestBody, cover, message_bytes_max},
     },
 };
 
@@ -36,7 +37,7 @@ async fn read_body(
     caller: &Caller,
     request: Request<IncomingBody>,
     permit: &Arc<CallPermit>,
-) -> GrpcResult<(Bytes, Reservation)> {
+) -> GrpcResult<(Bytes, BodyMemory)> {
     // Guards against CSRF: any site can make a browser send such a request, but the browser always adds this header.
     if request.headers().contains_key(ORIGIN) {
         return Err(Status::permission_denied(
@@ -48,12 +49,12 @@ async fn read_body(
     }
     // Base64 adds a third, and field names add some more.
     let limit = message_bytes_max(caller) * 3 / 2;
-    let mut body = RequestBody::new(request.into_body(), Arc::clone(permit));
-    let size = body.fill(caller, limit + 1, Some(deadline())).await?.len();
+    let mut body = RequestBody::new(caller, request.into_body(), permit);
+    let size = body.fill_to_end(caller, limit).await?;
     if size > limit {
         return Err(caller.reject_size(size, limit, "etcd.max-request-bytes"));
     }
-    Ok(body.take(size))
+    Ok(body.take(caller, size))
 }
 
 /// Reads the object in a request; an empty body yields the default. The caller must hold the reservation until the call
@@ -62,10 +63,11 @@ pub(crate) async fn read_one<Q: DeserializeOwned + Default>(
     caller: &Caller,
     request: Request<IncomingBody>,
     permit: &Arc<CallPermit>,
-) -> GrpcResult<(Q, Reservation)> {
+) -> GrpcResult<(Q, BodyMemory)> {
     let (body, mut memory) = read_body(caller, request, permit).await?;
     // Each list item but the first follows a comma.
-    memory.merge(reserve_items(caller, body.iter().filter(|byte| **byte == b',').count())?);
+    let items = body.iter().filter(|byte| **byte == b',').count();
+    cover(caller, &mut memory, body.len(), items).await?;
     // As in etcd, anything after the first object is ignored.
     let decode = || Deserializer::from_slice(&body).into_iter().next();
     let object = caller.service().offload().run(body.len(), decode).await;
@@ -80,13 +82,15 @@ pub(crate) async fn read_all<Q: DeserializeOwned + Send>(
     permit: &Arc<CallPermit>,
 ) -> GrpcResult<impl Stream<Item = GrpcResult<Q>> + Unpin + Send + use<Q>> {
     let (mut body, mut memory) = read_body(caller, request, permit).await?;
+    cover(caller, &mut memory, body.len(), 0).await?;
+    let mut memory = Some(memory);
     validate_all::<Q>(&body).await?;
     Ok(stream::iter(std::iter::from_fn(move || {
         let mut objects = Deserializer::from_slice(&body).into_iter::<Q>();
         let (object, end) = (objects.next(), objects.byte_offset());
         body = body.slice(end..);
         if object.is_none() {
-            drop((std::mem::take(&mut body), std::mem::take(&mut memory)));
+            drop((std::mem::take(&mut body), memory.take()));
         }
         Some(object?.map_err(|error| malformed(&error)))
     })))

@@ -144,7 +144,7 @@ impl Connection {
         };
         if open >= FREE_CALLS {
             let reserved = match kind {
-                CallKind::Unary => try_reserve(caller, MemoryUse::Bodies, UNARY_BYTES),
+                CallKind::Unary => try_reserve(caller, MemoryUse::Calls, UNARY_BYTES),
                 CallKind::Stream => try_reserve(caller, MemoryUse::Streams, MemoryBudget::STREAM),
             };
             permit.memory = reserved.inspect_err(|status| permit.finish(status.code()))?;
@@ -181,11 +181,7 @@ impl Drop for CallPermit {
     }
 }
 
-pub(crate) fn try_reserve(
-    caller: &Caller,
-    usage: MemoryUse,
-    bytes: usize,
-) -> GrpcResult<Reservation> {
+fn try_reserve(caller: &Caller, usage: MemoryUse, bytes: usize) -> GrpcResult<Reservation> {
     caller.service().memory().try_reserve(usage, bytes).map_err(|error| caller.reject(&error))
 }
 

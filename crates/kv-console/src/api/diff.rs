@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kv_kubernetes::Secrets;
-use kv_net::{IncomingBody, Reservation};
+use kv_net::IncomingBody;
 use kv_types::Fault;
 use serde_json::{Value, json};
 
@@ -20,16 +20,16 @@ pub(super) async fn of_key(
     draft: Option<IncomingBody>,
 ) -> Result<Value, Fault> {
     let service = store.service;
-    let (key, mut memory) = (query.bytes("key")?, Reservation::default());
+    let (key, mut memory) = (query.bytes("key")?, upload::memory());
     let new = match draft {
         Some(body) => Some(upload::draft(store, &key, body, &mut memory).await?),
         None => version(store, &key, query, "new").await?,
     };
     let size = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
-    upload::reserve(service, &mut memory, size(&new))?;
+    upload::reserve(service, &mut memory, size(&new)).await?;
     let old = version(store, &key, query, "old").await?;
     let bytes = size(&old) + size(&new);
-    upload::reserve(service, &mut memory, bytes)?;
+    upload::reserve(service, &mut memory, bytes).await?;
 
     let secrets =
         if query.raw("secrets") == Some("shown") { Secrets::Shown } else { Secrets::Masked };

@@ -5,7 +5,8 @@
 //! key has changed since, the status is 409.
 
 use hyper::{Method, Request, StatusCode, body::Body as _};
-use kv_net::{IncomingBody, Reservation};
+use kv_net::IncomingBody;
+use kv_service::BodyMemory;
 use kv_service::{MemoryBudget, Operation};
 use kv_state::access::{Keys, Need};
 use kv_types::{Condition, Fault, Growing, Response, Update, WriteOperation, WriteRequest};
@@ -42,7 +43,7 @@ pub(super) async fn handle(
     }
     let (head, body) = request.into_parts();
     let query = Query::of(&head.uri);
-    let mut memory = Reservation::default();
+    let mut memory = upload::memory();
     let operation = match head.uri.path() {
         "/api/client" => return operations::disconnect(&store, query).await,
         "/api/keys" => WriteOperation::Transaction(folder::deletion(query)?),
@@ -72,7 +73,7 @@ async fn write_of_key(
     store: &Store<'_>,
     query: Query<'_>,
     body: Option<IncomingBody>,
-    memory: &mut Reservation,
+    memory: &mut BodyMemory,
 ) -> Result<WriteOperation, Fault> {
     let Store { service, ctx, .. } = *store;
     let key = query.bytes("key")?;

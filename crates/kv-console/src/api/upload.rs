@@ -5,26 +5,21 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
-use kv_net::{IncomingBody, Reservation};
-use kv_service::{MemoryBudget, MemoryUse, Operation, Service};
+use kv_net::IncomingBody;
+use kv_service::{BodyMemory, MemoryBudget, Operation, Service};
 use kv_state::access::{Keys, Need};
 use kv_state::limits::VALUE_BYTES_MAX;
 use kv_types::Fault;
-use tokio::time::timeout;
+use tokio::time::Instant;
 
 use super::store::Store;
 
 /// A stalled upload must not hold its memory forever.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Reads a body, and grows `memory` as its bytes arrive. The pipeline enforces `limits.value` afterwards.
-pub(super) async fn read(
-    service: &Service,
-    body: IncomingBody,
-    memory: &mut Reservation,
-) -> Result<Bytes, Fault> {
-    let value = timeout(TIMEOUT, collect(service, body, memory)).await;
-    value.unwrap_or(Err(Fault::Timeout { node: service.view().id().get() }))
+/// Returns the memory of a request, which holds nothing yet.
+pub(super) fn memory() -> BodyMemory {
+    BodyMemory::new(MemoryBudget::SMALL, TIMEOUT)
 }
 
 /// Reads a value that has not been saved. Only those who may write the key get to upload one.
@@ -32,18 +27,19 @@ pub(super) async fn draft(
     store: &Store<'_>,
     key: &Bytes,
     body: IncomingBody,
-    memory: &mut Reservation,
+    memory: &mut BodyMemory,
 ) -> Result<Bytes, Fault> {
     store.service.authorize(store.ctx, Operation::Put, "put", Need::Write(Keys::One(key)))?;
     read(store.service, body, memory).await
 }
 
-async fn collect(
+/// Reads a body once there is `memory` for it. The pipeline enforces `limits.value` afterwards.
+pub(super) async fn read(
     service: &Service,
     mut body: IncomingBody,
-    memory: &mut Reservation,
+    memory: &mut BodyMemory,
 ) -> Result<Bytes, Fault> {
-    let mut value = BytesMut::new();
+    let (mut value, deadline) = (BytesMut::new(), Some(Instant::now() + TIMEOUT));
     loop {
         let size = body.size_hint().lower().saturating_add(value.len() as u64);
         if size > VALUE_BYTES_MAX as u64 {
@@ -55,26 +51,30 @@ async fn collect(
                 setting: "the maximum of limits.value".to_owned(),
             });
         }
-        let Some(frame) = body.frame().await else { return Ok(value.freeze()) };
+        let expected = match body.size_hint().exact() {
+            Some(_) => usize::try_from(size).unwrap_or(VALUE_BYTES_MAX),
+            None if value.len() <= MemoryBudget::SMALL => value.len(),
+            None => VALUE_BYTES_MAX,
+        };
+        let sizes = (value.len(), expected);
+        let Some(frame) = memory.receive(service.memory(), sizes, deadline, body.frame()).await?
+        else {
+            reserve(service, memory, value.len()).await?;
+            return Ok(value.freeze());
+        };
         let frame = frame.map_err(|error| Fault::BadInput {
             reason: format!("the value is incomplete: {error}"),
         })?;
         let Ok(data) = frame.into_data() else { continue };
-        reserve(service, memory, value.len() + data.len())?;
         value.extend_from_slice(&data);
     }
 }
 
-/// Grows `memory` to cover values of `bytes`, and as much again for what is built from them.
-pub(super) fn reserve(
+/// Sets `memory` to cover values of `bytes`, and as much again for what is built from them.
+pub(super) async fn reserve(
     service: &Service,
-    memory: &mut Reservation,
+    memory: &mut BodyMemory,
     bytes: usize,
 ) -> Result<(), Fault> {
-    let needed = 2 * bytes.saturating_sub(MemoryBudget::SMALL);
-    let needed = needed.min(service.memory().share(MemoryUse::Bodies).capacity());
-    if needed > memory.bytes() {
-        memory.merge(service.memory().try_reserve(MemoryUse::Bodies, needed - memory.bytes())?);
-    }
-    Ok(())
+    memory.cover(service.memory(), bytes, 0).await
 }

@@ -1,6 +1,6 @@
 //! Checks the syntax of a value before the editor saves it. Browsers have a parser for JSON, but none for YAML.
 
-use kv_net::{IncomingBody, Reservation};
+use kv_net::IncomingBody;
 use kv_types::Fault;
 use serde_json::{Value, json};
 
@@ -18,11 +18,11 @@ pub(super) async fn check(
     query: Query<'_>,
     draft: IncomingBody,
 ) -> Result<Value, Fault> {
-    let mut memory = Reservation::default();
+    let mut memory = upload::memory();
     let draft = upload::draft(store, &query.bytes("key")?, draft, &mut memory).await?;
     let text = str::from_utf8(&draft).ok().filter(|it| it.len() <= BYTES_MAX).unwrap_or_default();
     let cost = text.len() * COST_PER_BYTE;
-    upload::reserve(store.service, &mut memory, cost)?;
+    upload::reserve(store.service, &mut memory, cost).await?;
     let parse = || {
         let error = kv_yaml::check(text).err();
         json!({ "error": error.map(|it| json!({ "line": it.marker().line(), "reason": it.info() })) })

@@ -3,7 +3,10 @@
 //! Each use has a share that is smaller than the whole, so that no single kind of load starves the others. Small requests and
 //! responses keep flowing when the budget is exhausted: see [`Account`](super::account::Account).
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::{
+    ops::RangeInclusive,
+    sync::atomic::{AtomicUsize, Ordering},
+};
 
 use kv_net::{RequestMemory, Reservation};
 use kv_types::{Fault, Overload, Threshold};
@@ -13,13 +16,22 @@ use tokio::sync::{Mutex, MutexGuard};
 const PROCESS_DIVISOR: u64 = 4;
 /// Streams and watches may use this fraction of the budget.
 const STREAMS_DIVISOR: usize = 2;
+/// The same for uploads that wait for memory.
+const WAITING_DIVISOR: usize = 2;
+/// HTTP/2 lets a client send one stream window of each upload that waits. A larger window speeds up distant clients, and a smaller
+/// one lets more uploads wait.
+const STREAM_WINDOWS: RangeInclusive<usize> = 128 << 10..=256 << 10;
+const WAITING_UPLOADS: usize = 256;
 
 /// The budget `limits.client-memory`, and its shares.
 #[derive(Debug)]
 pub struct MemoryBudget {
     node: u64,
     total: RequestMemory,
+    stream_window: usize,
+    calls: RequestMemory,
     bodies: RequestMemory,
+    uploads: RequestMemory,
     streams: RequestMemory,
     responses: RequestMemory,
     hashing: RequestMemory,
@@ -42,8 +54,12 @@ impl Drop for Waiting<'_> {
 /// A use of memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MemoryUse {
-    /// Requests that are arriving or in flight.
+    /// Open calls, and their small messages. They have their own share, so that they never queue behind large requests.
+    Calls,
+    /// Large requests that are arriving or in flight.
     Bodies,
+    /// The received part of large requests that have no place in [`Bodies`](Self::Bodies).
+    WaitingBodies,
     /// Open streams and watches.
     Streams,
     /// Responses that are being built or sent.
@@ -70,16 +86,26 @@ impl MemoryBudget {
         bytes.saturating_mul(STREAMS_DIVISOR as u64)
     }
 
+    /// Returns the window of an HTTP/2 stream under a budget of `bytes`, and the most that waiting uploads can leave unread.
+    #[must_use]
+    pub fn flow_control(bytes: usize) -> (usize, usize) {
+        let waiting = bytes / WAITING_DIVISOR;
+        ((waiting / WAITING_UPLOADS).clamp(*STREAM_WINDOWS.start(), *STREAM_WINDOWS.end()), waiting)
+    }
+
     /// Creates a budget of `bytes`, or less if the process is limited to `process_limit`.
     pub fn new(node: u64, bytes: usize, process_limit: Option<u64>) -> Self {
+        let (stream_window, _waiting) = Self::flow_control(bytes);
         let cap = process_limit.and_then(|limit| usize::try_from(limit / PROCESS_DIVISOR).ok());
         let bytes = bytes.min(cap.unwrap_or(usize::MAX));
         let total = RequestMemory::new(bytes);
-        // A response waits for memory, whereas the other uses are rejected.
         let responses = Threshold::new("response share", bytes - bytes / 8).at_least(1 << 10);
         Self {
             node,
-            bodies: total.share(bytes / 2),
+            stream_window,
+            calls: total.share(bytes / 2),
+            bodies: total.share(bytes / 4),
+            uploads: total.share(bytes / WAITING_DIVISOR),
             streams: total.share(bytes / STREAMS_DIVISOR),
             responses: total.share(responses.get()),
             hashing: total.share(bytes / 4),
@@ -90,6 +116,14 @@ impl MemoryBudget {
         }
     }
 
+    pub(super) const fn node(&self) -> u64 {
+        self.node
+    }
+
+    pub(super) const fn stream_window(&self) -> usize {
+        self.stream_window
+    }
+
     /// Returns the whole budget.
     pub const fn total(&self) -> &RequestMemory {
         &self.total
@@ -98,7 +132,9 @@ impl MemoryBudget {
     /// Returns the share of one use.
     pub const fn share(&self, usage: MemoryUse) -> &RequestMemory {
         match usage {
+            MemoryUse::Calls => &self.calls,
             MemoryUse::Bodies => &self.bodies,
+            MemoryUse::WaitingBodies => &self.uploads,
             MemoryUse::Streams => &self.streams,
             MemoryUse::Responses => &self.responses,
             MemoryUse::Hashing => &self.hashing,
@@ -111,7 +147,9 @@ impl MemoryBudget {
     /// `Saturated` if they are not free.
     pub fn try_reserve(&self, usage: MemoryUse, bytes: usize) -> Result<Reservation, Fault> {
         let cause = match usage {
-            MemoryUse::Bodies => Overload::RequestMemory,
+            MemoryUse::Calls | MemoryUse::Bodies | MemoryUse::WaitingBodies => {
+                Overload::RequestMemory
+            }
             MemoryUse::Streams => Overload::StreamMemory,
             MemoryUse::Responses => Overload::ResponseMemory,
             MemoryUse::Hashing => Overload::Logins,
@@ -165,11 +203,11 @@ mod tests {
     #[test]
     fn shares_count_against_total() {
         let budget = MemoryBudget::new(1, 64 * MIB, None);
-        let bodies = budget.try_reserve(MemoryUse::Bodies, 32 * MIB).unwrap();
-        assert!(budget.try_reserve(MemoryUse::Bodies, 1).is_err());
+        let calls = budget.try_reserve(MemoryUse::Calls, 32 * MIB).unwrap();
+        assert!(budget.try_reserve(MemoryUse::Calls, 1).is_err());
         let _streams = budget.try_reserve(MemoryUse::Streams, 32 * MIB).unwrap();
         assert!(budget.try_reserve_response(MIB).is_none());
-        drop(bodies);
+        drop(calls);
         assert!(budget.try_reserve_response(32 * MIB).is_some());
     }
 

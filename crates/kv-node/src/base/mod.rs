@@ -1,6 +1,7 @@
 //! Queues, clocks and the lifecycle of a node.
 
 pub mod account;
+pub mod body_memory;
 pub(crate) mod claimed_dir;
 pub mod client_gate;
 pub mod clock;

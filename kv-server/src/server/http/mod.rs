@@ -164,7 +164,7 @@ impl HttpService {
         client: Arc<HttpClient>,
         stop: impl Future<Output = ()>,
     ) -> hyper::Result<()> {
-        let options = HttpOptions::for_clients(&self.service.view().settings().listen);
+        let options = HttpOptions::for_clients(&self.service.view().settings());
         let account = Arc::clone(client.conn.account());
         let handle = move |mut request: Request<IncomingBody>| match origins::screen(
             self.service.view(),

@@ -17,8 +17,9 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
-use kv_config::listen::ListenConfig;
+use kv_config::operations::OperationsConfig;
 use kv_net::{IncomingBody, Io, Turns, WakeFlag, gather, when_woken};
+use kv_service::MemoryBudget;
 use kv_settings::HEADER_TARGET;
 use tokio::time::sleep;
 
@@ -36,11 +37,15 @@ pub(crate) const HTTP2: [u8; 4] = *b"PRI ";
 const HEAD_BYTES_MAX: u16 = 16 << 10;
 /// The maximum number of streams reset before they are accepted. etcd's clients cancel calls frequently.
 const RESETS_MAX: usize = 1_024;
-const STREAM_WINDOW: u32 = 256 << 10;
 /// h2 charges 256 bytes for each small frame that is buffered, and closes the connection when that exceeds half of this
 /// window. A client that renews all its leases at once fills a stream's window with 15-byte frames, so the ratio of the
 /// windows must allow for that, and for its watches at the same time.
-const CONNECTION_WINDOW: u32 = 64 * STREAM_WINDOW;
+///
+/// The window also grows by what the uploads that wait for memory can leave unread. If they could exhaust it, neither the uploads
+/// that they wait for nor any other request on their connection could arrive.
+const CONNECTION_WINDOW: usize = 16 << 20;
+/// The largest window that HTTP/2 allows.
+const WINDOW_MAX: u32 = i32::MAX.cast_unsigned();
 /// The time within which a probe must send its request head, which also bounds the idle time of its connection.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -52,21 +57,31 @@ pub(crate) struct HttpOptions {
     ping_interval: Duration,
     ping_timeout: Duration,
     streams: u32,
+    stream_window: u32,
+    connection_window: u32,
 }
 
 impl HttpOptions {
     /// There is no header timeout, since etcd's clients may be idle between requests.
-    pub(crate) fn for_clients(config: &ListenConfig) -> Self {
+    pub(crate) fn for_clients(operations: &OperationsConfig) -> Self {
+        let (stream_window, waiting) = MemoryBudget::flow_control(operations.client_memory_bytes);
+        let window = |bytes| u32::try_from(bytes).unwrap_or(WINDOW_MAX).min(WINDOW_MAX);
+        let config = &operations.listen;
         Self {
             header_timeout: None,
             ping_interval: config.ping_interval,
             ping_timeout: config.ping_timeout,
             streams: config.streams.try_into().unwrap_or(u32::MAX),
+            stream_window: window(stream_window),
+            connection_window: window(CONNECTION_WINDOW + waiting),
         }
     }
 
     pub(crate) fn for_probes() -> Self {
-        Self { header_timeout: Some(HEADER_TIMEOUT), ..Self::for_clients(&ListenConfig::default()) }
+        let mut operations = OperationsConfig::default();
+        // A probe uploads nothing.
+        operations.client_memory_bytes = 0;
+        Self { header_timeout: Some(HEADER_TIMEOUT), ..Self::for_clients(&operations) }
     }
 }
 
@@ -116,8 +131,8 @@ where
             .auto_date_header(false)
             .max_concurrent_streams(options.streams)
             .max_pending_accept_reset_streams(RESETS_MAX)
-            .initial_stream_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
+            .initial_stream_window_size(options.stream_window)
+            .initial_connection_window_size(options.connection_window)
             .max_header_list_size(HEAD_BYTES_MAX.into())
             .keep_alive_interval(Some(options.ping_interval).filter(|interval| !interval.is_zero()))
             .keep_alive_timeout(options.ping_timeout)
