@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use kv_types::LEASE_HOLD;
+use kv_types::{LEASE_HOLD, Threshold};
 use lsm_store::error::is_damage;
 use raft_core::{Body, Entry};
 
@@ -14,11 +14,29 @@ use crate::{
     read::readable::{perform_reads, read_lease_keys},
 };
 
+/// The transactions of one job. They are decoded together, and a small operation then takes tens of times its length.
+const TRANSACTION_BYTES: Threshold = Threshold::new("applied transactions", 256 << 10);
+
+/// Returns how many of `entries` may share a job. That is at least one, if there are any.
+fn fitting_prefix(entries: &[Entry]) -> usize {
+    let mut bytes = 0;
+    let fits = |entry: &&Entry| {
+        let has_room = bytes < TRANSACTION_BYTES.get();
+        if let Body::Command(body) = &entry.body
+            && command::is_transaction(body)
+        {
+            bytes += body.len();
+        }
+        has_room
+    };
+    entries.iter().take_while(fits).count()
+}
+
 impl Applier {
     /// Takes the next job for [`handle`](Self::handle) from `queue`. Returns `None` if the queue is empty, or if its
     /// first entry must wait for disk space or for a repair; try again later then.
     ///
-    /// While the store is damaged, a job is split before the first entry that would read the damaged data. A flush
+    /// A job with many transactions is split. While the store is damaged, a job is also split before the first entry that would read the damaged data. A flush
     /// overtakes waiting entries, and a snapshot makes them obsolete.
     pub fn next_job<W>(&self, queue: &mut VecDeque<ApplyJob<W>>) -> Option<ApplyJob<W>> {
         if queue.is_empty() || self.waits_for_space() {
@@ -27,7 +45,8 @@ impl Applier {
         let Some(ApplyJob::Entries { entries, waiters }) = queue.front_mut() else {
             return queue.pop_front();
         };
-        let (ready, later) = entries.split_at(self.readable_prefix(entries));
+        let fitting = &entries[..fitting_prefix(entries)];
+        let (ready, later) = entries.split_at(self.readable_prefix(fitting));
         let Some(first_later) = later.first() else { return queue.pop_front() };
         if !ready.is_empty() {
             let waiting = waiters.partition_point(|it| it.index < first_later.pos.index);

@@ -75,6 +75,12 @@ pub fn may_delete_ranges(command: &[u8]) -> bool {
     [KIND_DELETE_RANGE, KIND_REVOKE_LEASE, KIND_TRANSACTION, KIND_ORDERED].contains(&kind)
 }
 
+/// Returns whether an entry's body is a transaction.
+#[inline]
+pub(crate) fn is_transaction(body: &[u8]) -> bool {
+    matches!(kind_of_body(body), KIND_TRANSACTION | KIND_ORDERED)
+}
+
 /// Returns whether an entry's body is periodic housekeeping, which an idle cluster logs too.
 #[inline]
 pub fn is_tick(body: &[u8]) -> bool {

@@ -81,6 +81,7 @@ pub(crate) use self::annex::annex_of;
 pub use self::annex::{Annex, creates_leases, with_annex};
 pub(crate) use self::checks::row_scan_of;
 pub use self::checks::{RowScan, StateCheck, check_state, scan_rows};
+pub(crate) use self::classify::is_transaction;
 pub use self::classify::stamp_of;
 pub use self::classify::{
     changes_leases, data_write_id, is_retry_safe, is_tick, may_delete_ranges, reports_revision,

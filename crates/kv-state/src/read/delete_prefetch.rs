@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The limit on the total size of listings. The oldest are evicted, since their commands may never have been logged.
-const LISTED_BYTES_MAX: Threshold = Threshold::new("listed deletes", 64 << 20).at_least(16);
+const LISTED_BYTES_MAX: Threshold = Threshold::new("listed deletes", 16 << 20).at_least(16);
 const LISTINGS_MAX: usize = 1_024;
 
 /// Listings for commands that are about to be applied. Clones share them.
@@ -74,7 +74,7 @@ impl Listings {
 
 impl Listing {
     /// Lists a range, passing each key and the part of its row that is stored with it to `visit`.
-    /// Returns `None` as soon as that returns `false`.
+    /// Returns `None` as soon as that returns `false`, or at the end if the listing is too large to be kept.
     pub(crate) fn of(
         view: &View,
         range: &KeyRange,
@@ -90,6 +90,10 @@ impl Listing {
             if !visit(key, head) {
                 return Ok(None);
             }
+            if keys.len() > LISTED_BYTES_MAX.get() {
+                is_valid = iter.next()?;
+                continue;
+            }
             let (header, layout) = RowHeader::decode(head).map_err(malformed)?;
             let shared = key.iter().zip(&last).take_while(|(a, b)| a == b).count();
             let rest = key.get(shared..).unwrap_or_default();
@@ -102,7 +106,8 @@ impl Listing {
             last.extend_from_slice(rest);
             is_valid = iter.next()?;
         }
-        Ok(Some(Self { range: range.clone(), revision: view.sequence(DATA).0, keys }))
+        let (range, revision) = (range.clone(), view.sequence(DATA).0);
+        Ok((keys.len() <= LISTED_BYTES_MAX.get()).then_some(Self { range, revision, keys }))
     }
 
     pub(crate) fn keys(&self) -> ListingCursor<'_> {

@@ -15,6 +15,9 @@ use crate::{
 /// The largest response to a transaction that has already written. It fits the smallest client frame.
 const WRITTEN_BYTES_MAX: usize = kv_types::CLIENT_FRAME_BYTES - (4 << 20);
 
+/// The memory of a request covers this many results of its transaction.
+const FREE_RESULTS: usize = 128;
+
 /// Returns the size of a key and its value in a response.
 pub(crate) const fn item_bytes(key: &[u8], value: &[u8]) -> usize {
     key.len() + value.len() + ITEM_OVERHEAD_BYTES
@@ -82,7 +85,8 @@ pub fn total_bytes(response: &Response) -> usize {
 pub fn memory_bytes(response: &Response) -> usize {
     let lists = match response {
         Response::Transaction { result, .. } => {
-            return result.results.iter().map(memory_bytes).sum();
+            let results = result.results.len().saturating_sub(FREE_RESULTS) * size_of::<Response>();
+            return results + result.results.iter().map(memory_bytes).sum::<usize>();
         }
         Response::Page { items, .. } | Response::Admin(AdminResponse::LockKeys(items)) => {
             items.len() * size_of::<KeyValue>()

@@ -359,3 +359,25 @@ fn response_is_charged_while_it_is_built() {
         assert!(bytes - enough.reserved.get() <= 1 << 20);
     }
 }
+
+#[test]
+fn many_small_operations_are_applied_in_parts_and_their_results_are_charged() {
+    let put = |n| OrderedOperation::Put(Update { key: key(n), ..Update::default() });
+    let transaction = ordered((0..10_000).map(put));
+    let response = Node::at(Level::FIVE).write(transaction.clone()).unwrap();
+    assert!(memory_bytes(&response) > 9_000 * size_of::<Response>());
+
+    let (mut log, large) = (log::Log::new(), encode(transaction));
+    let plain = Update { key: key(0), value: vec![7; 1 << 20].into(), ..Update::default() };
+    let plain = encode(WriteOperation::Update(Growing(plain)));
+    let each = (256_usize << 10).div_ceil(large.len());
+    (0..4).for_each(|_| log.push(0, &plain));
+    (0..2 * each).for_each(|_| log.push(0, &large));
+    let job = ApplyJob::<()>::Entries { entries: log.entries.into(), waiters: Vec::new() };
+    let mut queue = [job].into();
+    let sizes = std::iter::from_fn(|| log.applier.next_job(&mut queue)).map(|job| {
+        let ApplyJob::Entries { entries, .. } = job else { panic!("not entries") };
+        entries.len()
+    });
+    assert_eq!(Vec::from_iter(sizes), [4 + each, each]);
+}
