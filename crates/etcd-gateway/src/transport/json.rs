@@ -153,7 +153,7 @@ pub(crate) async fn respond_all_with_status<A: Message + Serialize + 'static>(
 }
 
 async fn measure<A: Message + Serialize>(caller: Caller, response: A) -> GrpcResult<(usize, A)> {
-    let bytes = caller.service().offload().run(response.encoded_len(), || encoded_len(&response));
+    let bytes = caller.service().offload().run(response.encoded_len(), || json_len(&response));
     Ok((bytes.await, response))
 }
 
@@ -182,7 +182,7 @@ struct Line<A> {
 }
 
 /// Measures a response without storing it. JSON takes up to ten times the size of protobuf.
-fn encoded_len(response: &impl Serialize) -> usize {
+pub(super) fn json_len(response: &impl Serialize) -> usize {
     struct Counter(usize);
     impl io::Write for Counter {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {

@@ -15,11 +15,14 @@ use serde::Serialize;
 
 use crate::{
     errors::{GrpcResult, internal, status_of, timed_out},
-    transport::gzip,
+    transport::{gzip, json::json_len},
 };
 
 /// The size of the chunks in which a large range is encoded.
 const CHUNK_BYTES: Threshold = Threshold::new("reply chunk", 128 << 10).at_least(64);
+
+/// The memory of a response from which its JSON is measured before it is written.
+const MEASURED_BYTES: Threshold = Threshold::new("measured reply", 4 << 20);
 
 /// The time for which a client may stop reading a large range.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -71,7 +74,11 @@ impl<A: Message + Serialize> Reply for Charged<A> {
     }
 
     fn into_json(self, account: &Arc<Account>) -> GrpcResult<Encoded> {
-        Ok(whole(json(&self.response)?, account, self.memory))
+        // Growing the buffer would take up to three times the text, which for tiny keys is several times their size.
+        let is_large = self.memory.bytes() > MEASURED_BYTES.get();
+        let mut text = Vec::with_capacity(if is_large { json_len(&self.response) } else { 128 });
+        serde_json::to_writer(&mut text, &self.response).map_err(internal)?;
+        Ok(whole(text, account, self.memory))
     }
 
     fn indivisible_bytes(&self) -> usize {
