@@ -10,6 +10,7 @@
 //! * `recover`: creates a new cluster from one node's data after the majority is lost
 //! * `check_config`: validates a configuration file
 //! * `dev`: runs a local cluster as child processes
+//! * `allocator`: returns free memory to the kernel
 //! * [`scenario`]: the failover scenario that `dev --demo` and the tests run
 //! * `reload`, `supervisor`: configuration reload and systemd notifications
 //! * `platform`: what differs between operating systems
@@ -17,6 +18,7 @@
 //!
 //! Standard output is for scripts, and standard error is for people.
 
+mod allocator;
 mod args;
 mod check_config;
 mod dev;
@@ -73,7 +75,7 @@ fn with_detached_output(
     log: impl io::Write + Send + 'static,
     command: impl FnOnce() -> exit::Code,
 ) -> exit::Code {
-    if let Err(error) = output::detach(log) {
+    if let Err(error) = output::detach(log).and_then(|()| allocator::start_purging()) {
         output::narrate(&format!("error: cannot start a thread: {error}"));
         return exit::REFUSED;
     }

@@ -2,14 +2,13 @@
 //!
 //! The flush policy of consensus handles an idle memtable. The blocks stay in the page cache, where the kernel can reclaim them.
 
-use std::{hint::black_box, time::Duration};
+use std::time::Duration;
 
 use kv_state::StateReader;
 use tokio::time::Instant;
 
 /// The polling interval for the engine's counters.
 const INTERVAL: Duration = Duration::from_secs(1);
-const LARGE_BLOCK_BYTES: usize = 2 << 20;
 
 /// Detects an idle node.
 #[derive(Debug)]
@@ -41,7 +40,5 @@ impl IdleCaches {
         if self.release_at.take_if(|at| *at <= now).is_some() {
             state.clear_caches();
         }
-        // mimalloc returns free pages to the kernel only while it frees a large block, which an idle node never does.
-        drop(black_box(Vec::<u8>::with_capacity(LARGE_BLOCK_BYTES)));
     }
 }
