@@ -7,7 +7,7 @@ use kv_telemetry::Telemetry;
 
 use crate::{
     auth::Auth,
-    base::{local::LocalNode, memory::MemoryBudget},
+    base::{holds::HistoryHolds, local::LocalNode, memory::MemoryBudget},
     clients::Clients,
     cluster::{ClusterHandle, tls::NodeTls},
     dispatch::dispatcher::Dispatcher,
@@ -28,6 +28,7 @@ pub struct NodeParts {
     pub clients: Arc<Clients>,
     pub gate: Arc<ReadGate>,
     pub watchers: Arc<Watchers>,
+    pub holds: Arc<HistoryHolds>,
     pub capacity: Arc<Capacity>,
     pub memory: Arc<MemoryBudget>,
     pub dispatcher: Arc<Dispatcher>,

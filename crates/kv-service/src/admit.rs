@@ -5,7 +5,6 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use kv_replica::pipeline::{RequestKind, Retries};
 use kv_state::{
-    HistoryPin,
     access::{Keys, Need},
     command::{self, Annex},
     first_key,
@@ -27,7 +26,7 @@ use super::{
 };
 use kv_node::{
     auth::AuthContext,
-    base::{presence::Caller, read_request::ReadRequest},
+    base::{holds::Hold, presence::Caller, read_request::ReadRequest},
     dispatch::bootstrap::CLIENT_LEVEL,
     handle::work::misdirected,
     monitor::inspection::is_diagnostic,
@@ -50,7 +49,7 @@ pub(super) struct Pending {
     pub(super) tag: Option<PooledTag>,
     pub(super) audit: ResponseRecord,
     /// The history from before the first attempt at a write, from which its response can be built again.
-    pub(super) pin: Option<HistoryPin>,
+    pub(super) hold: Option<Hold>,
     /// The memory that has been reserved for the response to a read.
     pub(super) prepaid: usize,
     /// See [`Op::holds_memory`].
@@ -113,7 +112,7 @@ impl Pending {
             retries: Retries::default(),
             tag: None,
             audit,
-            pin: None,
+            hold: None,
             prepaid: 0,
             holds_memory: false,
             admission: None,

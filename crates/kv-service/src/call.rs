@@ -23,6 +23,7 @@ use super::{
 use kv_node::{
     base::{
         account::{Charge, Payer},
+        holds::Purpose,
         presence::{Caller, Presence},
         read_request::ReadRequest,
     },
@@ -115,7 +116,7 @@ impl<'a> Call<'a> {
                 Box::pin(self.retain(async |pending| service.tag(pending, deadline).await)).await;
             }
             self.drop_abandoned();
-            self.pin_history();
+            self.hold_history();
             let role = service.dispatcher.consensus.role();
             let scope = service.telemetry.audit.scope();
             let jobs = self.open.iter().map(|(_, pending)| {
@@ -161,14 +162,14 @@ impl<'a> Call<'a> {
     }
 
     /// Keeps the history that the responses to writes may have to be built from, even if a compaction follows them.
-    fn pin_history(&mut self) {
-        let mut pin = None;
+    fn hold_history(&mut self) {
+        let (Service { state, holds, .. }, mut pin) = (self.service, None);
         for (_, pending) in &mut self.open {
             if let (Action::Write { returns_data: true, .. }, None) =
-                (&pending.action, &pending.pin)
+                (&pending.action, &pending.hold)
             {
-                let pin = pin.get_or_insert_with(|| self.service.state.pin_history());
-                pending.pin = Some(pin.clone());
+                let pin = pin.get_or_insert_with(|| state.pin_history()).clone();
+                pending.hold = Some(holds.hold(pending.ctx.client_id(), Purpose::Write, pin));
             }
         }
     }
@@ -216,7 +217,7 @@ impl<'a> Call<'a> {
                 continue;
             }
             // Without the history, only a retry can obtain the response.
-            if let (Some(Ok(Success::Withheld(withheld))), None) = (&result, &pending.pin) {
+            if let (Some(Ok(Success::Withheld(withheld))), None) = (&result, &pending.hold) {
                 result = Some(Err(withheld.retry()));
             }
             if let Some((tag, result)) = pending.tag.as_ref().zip(result.as_ref()) {

@@ -143,6 +143,11 @@ impl RequestContext {
         Payer { percent: payer.percent + if self.protocol.is_etcd() { 100 } else { 0 }, ..payer }
     }
 
+    /// Returns the id of the connection.
+    pub(super) fn client_id(&self) -> u64 {
+        self.conn.client.id
+    }
+
     /// Records `count` requests for the list of clients.
     pub(super) fn record_requests(&self, count: u64) {
         self.conn.client.record_requests(count, self.principal.id(), self.protocol.name());

@@ -32,9 +32,10 @@ impl Service {
             let pinned = self.capacity.defragment().await;
             let pinned = pinned.map_err(|reason| Fault::Storage { node, reason })?;
             let mut remains = Vec::from_iter(pinned.map(|revision| {
+                let holder = self.monitor.history_holder(Duration::ZERO);
                 format!(
-                    "the tables still hold the history after revision {revision}, because a request such as `etcdctl snapshot \
-                     save` is reading it"
+                    "the tables still hold the history after revision {revision}, because {} is reading it",
+                    holder.as_deref().unwrap_or("a request")
                 )
             }));
             // Second, because it needs some free space.

@@ -20,7 +20,10 @@ use tokio::time::{Instant, sleep};
 
 use super::{Format, NodeSummary, Operation, RequestContext, Service};
 use kv_node::{
-    base::read_request::ReadRequest,
+    base::{
+        holds::{Hold, Purpose},
+        read_request::ReadRequest,
+    },
     monitor::{
         description::{Redact, describe, is_restoring, read_restoring},
         exposition::Exposition,
@@ -225,6 +228,12 @@ impl Service {
             return Err(Fault::ChangeRefused { node, reason, retry_after_ms: 0 });
         }
         Ok((self.state.clone(), self.auth.live.applied().backup()))
+    }
+
+    /// Registers the history that an [export](Self::export) is about to pin. The export must end once the hold is revoked.
+    #[must_use]
+    pub fn hold_for_export(&self, ctx: &RequestContext) -> Hold {
+        self.holds.hold(ctx.client_id(), Purpose::Snapshot, self.state.pin_history())
     }
 
     /// Records the start of a long task, or its denial. The client may disconnect before the task ends.

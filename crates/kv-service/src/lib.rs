@@ -19,13 +19,13 @@ mod batcher;
 mod call;
 mod context;
 mod defragment;
-mod history_hold;
 mod inspect;
 mod leases;
 mod limits;
 mod locks;
 mod long_polls;
 mod manage;
+mod parked_holds;
 mod record;
 mod renewal_check;
 mod responses;
@@ -52,9 +52,16 @@ use self::{
     sessions::Sessions,
 };
 use kv_node::{
-    auth::Auth, base::local::LocalNode, clients::Clients, cluster::tls::NodeTls,
-    dispatch::dispatcher::Dispatcher, driver::capacity::Capacity, monitor::Monitor,
-    read::watchers::Watchers, start::Node, takeover::Takeovers,
+    auth::Auth,
+    base::{holds::HistoryHolds, local::LocalNode},
+    clients::Clients,
+    cluster::tls::NodeTls,
+    dispatch::dispatcher::Dispatcher,
+    driver::capacity::Capacity,
+    monitor::Monitor,
+    read::watchers::Watchers,
+    start::Node,
+    takeover::Takeovers,
 };
 
 pub use kv_replica::{main_address, peer_addresses, url_address};
@@ -70,7 +77,6 @@ pub use kv_telemetry::{
 
 pub use self::{
     context::{ConnInfo, Protocol, RequestContext, Transport},
-    history_hold::{WATCH_HOLD_TIME, WATCH_STALL_TIME},
     long_polls::LongPolls,
     subscription::{Subscription, Update},
     view::NodeView,
@@ -81,6 +87,7 @@ pub use kv_node::{
         account::{Account, Charge},
         body_memory::BodyMemory,
         client_gate::ClientGate,
+        holds::{HOLD_TIME, Hold},
         memory::{MemoryBudget, MemoryUse},
         offload::Offload,
     },
@@ -143,6 +150,7 @@ pub struct Service {
     tls: Option<Arc<NodeTls>>,
     memory: Arc<MemoryBudget>,
     watchers: Arc<Watchers>,
+    holds: Arc<HistoryHolds>,
     capacity: Arc<Capacity>,
     monitor: Arc<Monitor>,
     takeovers: Arc<Takeovers>,
@@ -182,6 +190,7 @@ impl Service {
             tls: parts.tls.clone(),
             memory: Arc::clone(&parts.memory),
             watchers: Arc::clone(&parts.watchers),
+            holds: Arc::clone(&parts.holds),
             capacity: Arc::clone(&parts.capacity),
             view: NodeView::new(parts),
             health: Health::new(Arc::clone(&monitor)),

@@ -15,7 +15,10 @@ use std::{
     time::Duration,
 };
 
-use kv_node::read::watchers::{Polled, Wakeup, WatchInbox, Watcher};
+use kv_node::{
+    base::holds::{Hold, Purpose},
+    read::watchers::{Polled, Wakeup, WatchInbox, Watcher},
+};
 use kv_replica::pipeline::WatchId;
 use kv_state::{answer_bytes, response_size::memory_bytes};
 use kv_types::{Fault, Overload, Response, Threshold, WatchRequest};
@@ -25,8 +28,7 @@ use tokio::{
 };
 
 use super::{
-    Charge, RequestContext, Service, WatchPermit,
-    history_hold::{Hold, ParkedHolds},
+    Charge, ConnInfo, RequestContext, Service, WatchPermit, parked_holds::ParkedHolds,
     watch::READ_TIMEOUT,
 };
 
@@ -75,8 +77,7 @@ struct Due {
 impl LongPolls {
     /// Creates the empty set of a new connection.
     #[must_use]
-    pub fn new(service: Arc<Service>) -> Self {
-        let capacity = Arc::clone(&service.capacity);
+    pub fn new(service: Arc<Service>, conn: &ConnInfo) -> Self {
         Self {
             service,
             rejected: VecDeque::new(),
@@ -84,8 +85,8 @@ impl LongPolls {
             lagging: VecDeque::new(),
             reads: JoinSet::new(),
             idle: BTreeMap::new(),
-            inbox: Arc::default(),
-            holds: ParkedHolds::new(move || capacity.is_full()),
+            inbox: WatchInbox::new(conn.client.id),
+            holds: ParkedHolds::default(),
             deadlines: BTreeSet::new(),
             timer: Box::pin(sleep_until(Instant::now())),
         }
@@ -170,7 +171,9 @@ impl LongPolls {
                 if let Some(memory) = charged {
                     let key = || request.ranges.first().map(|range| range.start.clone());
                     service.record_cost(ctx, answer_bytes(&response), Duration::ZERO, key);
-                    self.holds.park(revision, events, || service.renew_hold(hold, revision));
+                    self.holds.park(revision, events, || {
+                        service.renew_hold(ctx, hold.as_ref(), revision)
+                    });
                     return Some((poll, Ok((response, memory))));
                 }
                 self.lag(poll, hold);
@@ -189,7 +192,7 @@ impl LongPolls {
     }
 
     fn lag(&mut self, poll: Box<LongPoll>, hold: Option<Hold>) {
-        let hold = self.service.renew_hold(hold, poll.request.after);
+        let hold = self.service.renew_hold(&poll.ctx, hold.as_ref(), poll.request.after);
         self.lagging.push_back(Due { poll, hold });
     }
 
@@ -199,9 +202,9 @@ impl LongPolls {
             return Some((due.poll, Err(Overload::ReadQueue.at(service.local.node()))));
         }
         kv_runtime::spawn_in(&mut self.reads, async move {
-            let (poll, pin) = (&due.poll, due.hold.clone().map(|it| it.pin));
+            let (poll, hold) = (&due.poll, due.hold.clone());
             let page =
-                service.next_changes(&poll.ctx, poll.request.clone(), pin, poll.deadline).await;
+                service.next_changes(&poll.ctx, poll.request.clone(), hold, poll.deadline).await;
             (due, page)
         });
         None
@@ -214,17 +217,17 @@ impl LongPolls {
                 self.due.push_back(due);
                 return None;
             }
-            self.holds
-                .park(*revision, changes.len(), || self.service.renew_hold(due.hold, *revision));
+            let hold = || self.service.renew_hold(&due.poll.ctx, due.hold.as_ref(), *revision);
+            self.holds.park(*revision, changes.len(), hold);
         }
         Some((due.poll, page))
     }
 
-    fn wake(&mut self, entry: WatchId, Wakeup { unchanged_until, pin }: Wakeup) {
+    fn wake(&mut self, entry: WatchId, Wakeup { unchanged_until, hold }: Wakeup) {
         let Some((mut poll, _watcher)) = self.idle.remove(&entry) else { return };
         self.deadlines.remove(&(poll.deadline, entry));
         poll.request.after = poll.request.after.max(unchanged_until);
-        self.due.push_back(Due { hold: pin.map(Hold::new), poll });
+        self.due.push_back(Due { hold: Some(hold), poll });
     }
 
     /// Returns the next idle request whose wait time is over.
@@ -246,7 +249,8 @@ impl LongPolls {
         let pin = self.service.watchers.pin();
         let revision = self.idle.get(&entry)?.1.cancel()?;
         let (poll, _watcher) = self.idle.remove(&entry)?;
-        self.holds.park(revision, 0, || Some(Hold::new(pin)));
+        let hold = || Some(self.service.holds.hold(poll.ctx.client_id(), Purpose::Watch, pin));
+        self.holds.park(revision, 0, hold);
         Some((poll, Ok((Response::Changes { revision, changes: Vec::new() }, Charge::default()))))
     }
 }

@@ -11,12 +11,9 @@
 //!
 //! A call never waits while it holds shared memory, so calls cannot wait for each other.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use kv_runtime::spawn_blocking;
 use kv_state::{
-    HistoryPin,
     limits::TRANSACTION_BYTES_MAX,
     response_size::total_bytes,
     withheld::{rebuild, withhold},
@@ -29,13 +26,13 @@ use super::{
     admit::{Action, Pending},
     call::Call,
 };
-use kv_node::handle::pending::response_of;
+use kv_node::{
+    base::holds::{Hold, WRITE_HOLD_TIME},
+    handle::pending::response_of,
+};
 
 /// The number of threads that estimate and rebuild responses.
 pub(super) const THREADS: usize = 2;
-/// The time that an applied write waits for memory, if its client cannot fetch the response with a retry. A client that gives up
-/// earlier ends the wait.
-const APPLIED_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The result of a request that needs no further attempt, unless it [lacks memory](Self::lacks_memory).
 #[derive(Debug)]
@@ -57,7 +54,7 @@ enum Source {
 #[derive(Clone, Debug)]
 struct AppliedWrite {
     command: Bytes,
-    pin: HistoryPin,
+    hold: Hold,
     deadline: Instant,
 }
 
@@ -72,16 +69,17 @@ impl Settled {
     pub(super) fn new(pending: &Pending, answer: Outcome, charge: Charge) -> Self {
         let mut source = None;
         if (matches!(answer, Ok(Success::Withheld(_))) || charge.bytes() > 0)
-            && let (Action::Write { command, .. }, Some(pin)) = (&pending.action, &pending.pin)
+            && let (Action::Write { command, .. }, Some(hold)) = (&pending.action, &pending.hold)
         {
+            // Only a native client can fetch the response with a retry. A client that gives up earlier ends the wait.
             let timeout = if pending.ctx.protocol.server_retries() {
-                APPLIED_TIMEOUT
+                WRITE_HOLD_TIME
             } else {
                 pending.timeout
             };
-            let (command, pin, deadline) =
-                (command.clone(), pin.clone(), pending.arrived + timeout);
-            source = Some(Box::new(Source::Write(AppliedWrite { command, pin, deadline })));
+            let (command, hold, deadline) =
+                (command.clone(), hold.clone(), pending.arrived + timeout);
+            source = Some(Box::new(Source::Write(AppliedWrite { command, hold, deadline })));
         }
         Self { answer, charge, source }
     }
@@ -197,7 +195,7 @@ impl Service {
         self.run_blocking(move || {
             let answers = writes
                 .into_iter()
-                .map(|(it, to)| rebuild(it, to.command, &state, to.pin).map(Success::from));
+                .map(|(it, to)| rebuild(it, to.command, &state, to.hold.pin()).map(Success::from));
             (answers.collect(), charge)
         })
         .await

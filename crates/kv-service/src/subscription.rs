@@ -17,7 +17,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use kv_node::read::watchers::{Wakeup, WatchInbox};
+use kv_node::{
+    base::holds::{Hold, Purpose},
+    read::watchers::{Wakeup, WatchInbox},
+};
 use kv_replica::pipeline::WatchId;
 use kv_runtime::invariant;
 use kv_state::{Reads, answer_bytes, response_size::memory_bytes};
@@ -27,7 +30,7 @@ use tokio::{
     time::sleep,
 };
 
-use super::{Charge, MemoryBudget, RequestContext, Service, WatchPermit, history_hold::Hold};
+use super::{Charge, MemoryBudget, RequestContext, Service, WatchPermit};
 
 /// The memory of a watch beyond its keys, as measured and rounded up.
 const WATCH_BYTES: usize = 320;
@@ -56,7 +59,7 @@ pub struct Subscription<T> {
     held: Vec<Due>,
     lagging: VecDeque<Group>,
     reads: JoinSet<Page>,
-    /// The groups of `reads`. They stay here, so that their history can be released.
+    /// The groups of `reads`.
     reading: Vec<(task::Id, Group)>,
     /// The least revision of the requested [`Update::Synced`].
     sync_from: Option<u64>,
@@ -124,10 +127,10 @@ impl<T> Subscription<T> {
     pub fn new(service: Arc<Service>, ctx: RequestContext) -> Self {
         Self {
             service,
+            inbox: WatchInbox::new(ctx.client_id()),
             ctx,
             permit: WatchPermit::default(),
             watches: BTreeMap::new(),
-            inbox: Arc::default(),
             due: VecDeque::new(),
             held: Vec::new(),
             lagging: VecDeque::new(),
@@ -166,7 +169,9 @@ impl<T> Subscription<T> {
             id,
             Box::new(Watch { entry, ranges, after, previous, must_report: false, data }),
         );
-        let hold = Some(watchers.pin()).filter(|pin| pin.revision() <= after).map(Hold::new);
+        let pin = Some(watchers.pin()).filter(|pin| pin.revision() <= after);
+        let hold =
+            pin.map(|pin| self.service.holds.hold(self.ctx.client_id(), Purpose::Watch, pin));
         self.due.push_back(Due { key: (id, entry), hold });
         // It may start beyond the limit.
         self.lift_limit();
@@ -213,14 +218,6 @@ impl<T> Subscription<T> {
         if self.limit.is_some_and(|limit| limit < revision) {
             self.lift_limit();
         }
-    }
-
-    /// Stops keeping compacted history for the watches, because the client does not read their events.
-    pub fn release_history(&mut self) {
-        self.inbox.release_history();
-        self.due.iter_mut().chain(&mut self.held).for_each(|due| due.hold = None);
-        let reading = self.reading.iter_mut().map(|(_, group)| group);
-        self.lagging.iter_mut().chain(reading).for_each(|group| group.hold = None);
     }
 
     /// Waits for the next update. Dropping the future loses nothing.
@@ -276,10 +273,10 @@ impl<T> Subscription<T> {
     }
 
     fn take_woken(&mut self) {
-        for (id, entry, Wakeup { unchanged_until, pin }) in self.inbox.take() {
+        for (id, entry, Wakeup { unchanged_until, hold }) in self.inbox.take() {
             let Some(watch) = self.watch((id, entry)) else { continue };
             watch.after = watch.after.max(unchanged_until);
-            self.due.push_back(Due { key: (id, entry), hold: pin.map(Hold::new) });
+            self.due.push_back(Due { key: (id, entry), hold: Some(hold) });
         }
     }
 
@@ -292,6 +289,7 @@ impl<T> Subscription<T> {
             });
         }
         let (mut group, limit) = (None::<Group>, self.limit);
+        let is_held = |hold: &Option<Hold>| hold.as_ref().is_some_and(Hold::is_held);
         while let Some(due) = self.due.pop_front() {
             let Some(&mut Watch { ref ranges, after, previous, .. }) = self.watch(due.key) else {
                 continue;
@@ -306,7 +304,7 @@ impl<T> Subscription<T> {
                 Some(Group { keys, request, hold })
                     if (request.after, request.previous, &*request.ranges)
                         == (after, previous, &**ranges)
-                        && hold.is_some() == due.hold.is_some() =>
+                        && is_held(hold) == is_held(&due.hold) =>
                 {
                     keys.push(due.key);
                 }
@@ -364,7 +362,7 @@ impl<T> Subscription<T> {
                 .map(|memory| (response, memory))
         });
         let Some((response, memory)) = charged else {
-            group.hold = service.renew_hold(group.hold, group.request.after);
+            group.hold = service.renew_hold(ctx, group.hold.as_ref(), group.request.after);
             self.lagging.push_back(group);
             // The others must not wait for it.
             self.lift_limit();
@@ -380,9 +378,9 @@ impl<T> Subscription<T> {
 
     fn start_read(&mut self, group: Group) {
         let (service, ctx) = (Arc::clone(&self.service), self.ctx.clone());
-        let (request, pin) = (group.request.clone(), group.hold.clone().map(|it| it.pin));
+        let (request, hold) = (group.request.clone(), group.hold.clone());
         let read = kv_runtime::spawn_in(&mut self.reads, async move {
-            let result = service.watch(&ctx, request, pin).await;
+            let result = service.watch(&ctx, request, hold).await;
             if result.as_ref().is_err_and(|error| !is_final(error)) {
                 sleep(RETRY_DELAY).await;
             }
@@ -399,7 +397,7 @@ impl<T> Subscription<T> {
 
     /// Makes a group look for the changes after `revision`.
     fn requeue(&mut self, group: &Group, revision: u64) {
-        let hold = self.service.renew_hold(group.hold.clone(), revision);
+        let hold = self.service.renew_hold(&self.ctx, group.hold.as_ref(), revision);
         self.due.extend(group.keys.iter().map(|&key| Due { key, hold: hold.clone() }));
     }
 

@@ -10,7 +10,6 @@ use std::{
 
 use kv_net::Reservation;
 use kv_state::{
-    HistoryPin,
     access::{Keys, Need},
     answer_bytes,
     response_size::memory_bytes,
@@ -20,11 +19,9 @@ use kv_telemetry::audit::ResponseRecord;
 use kv_types::{Fault, Overload, Response, Success, WatchRequest};
 use tokio::time::{Instant, timeout_at};
 
-use super::{
-    Charge, MemoryUse, Operation, RequestContext, Service, history_hold::Hold, shared_reads::Turn,
-};
+use super::{Charge, MemoryUse, Operation, RequestContext, Service, shared_reads::Turn};
 use kv_node::{
-    base::read_request::ReadRequest,
+    base::{holds::Hold, read_request::ReadRequest},
     clients::Counted,
     dispatch::dispatcher::Job,
     handle::pending::Batch,
@@ -111,7 +108,7 @@ impl Service {
     /// Returns the next changes of an admitted watch, with the memory that they occupy.
     ///
     /// If there are none when the request's wait time is over, returns only its new position. Dropping
-    /// the future instead would lose that progress, and a compaction could then cancel the watch. `pin` keeps the history
+    /// the future instead would lose that progress, and a compaction could then cancel the watch. `hold` keeps the history
     /// after that position readable.
     ///
     /// # Errors
@@ -120,9 +117,9 @@ impl Service {
         &self,
         ctx: &RequestContext,
         request: WatchRequest,
-        pin: Option<HistoryPin>,
+        hold: Option<Hold>,
     ) -> Result<(Response, Charge), Fault> {
-        let result = self.next_changes(ctx, request, pin, Instant::now()).await;
+        let result = self.next_changes(ctx, request, hold, Instant::now()).await;
         self.record_watch(ctx, result.as_ref().map(|(response, _)| response));
         result
     }
@@ -167,9 +164,14 @@ impl Service {
         }
     }
 
-    /// Returns the hold of a watch that is now at `position`.
-    pub(super) fn renew_hold(&self, old: Option<Hold>, position: u64) -> Option<Hold> {
-        Hold::renew(old, self.state.pin_history_after(position))
+    /// Returns a new hold for a watch that is now at `position`.
+    pub(super) fn renew_hold(
+        &self,
+        ctx: &RequestContext,
+        old: Option<&Hold>,
+        position: u64,
+    ) -> Option<Hold> {
+        self.holds.renew(ctx.client_id(), old, position)
     }
 
     /// Returns whether a request without changes may wait. If not, its client needs the new position to resume at another node.
@@ -182,7 +184,7 @@ impl Service {
         &self,
         ctx: &RequestContext,
         mut request: WatchRequest,
-        mut pin: Option<HistoryPin>,
+        mut hold: Option<Hold>,
         not_before: Instant,
     ) -> Result<(Response, Charge), Fault> {
         let auth = Arc::new(Arc::unwrap_or_clone(self.auth_of(ctx)).for_open_watch());
@@ -190,7 +192,7 @@ impl Service {
         let permission = ReadRequest::Changes(request.clone(), None);
         auth.check_read(&permission)?;
         let wait = Duration::from_millis(request.wait_ms.into());
-        let inbox = Arc::new(WatchInbox::default());
+        let inbox = WatchInbox::new(ctx.client_id());
         let (client_after, wait_until) = (request.after, Instant::now() + wait);
         let next_deadline = || Instant::now().max(wait_until).max(not_before) + READ_TIMEOUT;
         let first_key = request.ranges.first().map(|range| range.start.clone());
@@ -201,7 +203,8 @@ impl Service {
             let polled = self.poll_changes(&request, client_after, &inbox);
             let (polled, reading) = match polled {
                 Polled::NotCached if self.dispatcher.consensus.is_recovered() => {
-                    match Box::pin(self.history_reads.turn(&request, pin.is_some())).await {
+                    let is_pinned = hold.as_ref().is_some_and(Hold::is_held);
+                    match Box::pin(self.history_reads.turn(&request, is_pinned)).await {
                         Turn::Shared(changes, revision) if changes.is_empty() => {
                             request.after = revision;
                             continue;
@@ -225,7 +228,7 @@ impl Service {
                     Break(payer.try_charge(bytes).map(|charge| (response, charge)).ok_or(bytes))
                 }
                 Polled::NotCached => {
-                    let read = ReadRequest::Changes(request.clone(), pin.clone());
+                    let read = ReadRequest::Changes(request.clone(), hold.clone());
                     let jobs = iter::once(Job::Read(read, Arc::clone(&auth)));
                     let deadline = next_deadline();
                     let batch = Batch::charged(node, iter::once(payer.clone()));
@@ -261,7 +264,7 @@ impl Service {
                 Break(Err(bytes)) => {
                     drop(std::mem::take(&mut prepaid));
                     // The delay is not the client's fault, so a compaction must not cancel the watch meanwhile.
-                    pin = pin.or_else(|| self.state.pin_history_after(request.after));
+                    hold = self.renew_hold(ctx, hold.as_ref(), request.after);
                     payer.prepaid = payer.cost(bytes);
                     let deadline = next_deadline();
                     let charge = timeout_at(deadline, payer.account.charge(payer.prepaid));
@@ -272,7 +275,7 @@ impl Service {
                 }
             };
             (payer.prepaid, prepaid) = (0, Charge::default());
-            drop(pin.take());
+            drop(hold.take());
             // A change of permissions wakes all watchers for this check.
             auth.recheck_read(&permission)?;
             if Instant::now() < wait_until && self.may_wait(client_after) {
@@ -283,7 +286,7 @@ impl Service {
             }
             for (.., wakeup) in inbox.take() {
                 request.after = request.after.max(wakeup.unchanged_until);
-                pin = wakeup.pin;
+                hold = Some(wakeup.hold);
             }
         }
     }

@@ -58,6 +58,8 @@ pub struct AdviceInput {
     pub strangers: Option<Strangers>,
     /// `limits.connections`.
     pub connections_max: usize,
+    /// The request and the client that keep the most compacted history.
+    pub history_holder: Option<String>,
 }
 
 /// The connections from one address that have not identified themselves, or exceed their user's limit.
@@ -161,6 +163,13 @@ pub fn advice(input: &AdviceInput) -> Vec<String> {
             "{count} connections count for no user, and come from {address}{}: a program there leaks clients, which `kvctl clients` lists (limits.connections is {})",
             user.unwrap_or_default(),
             input.connections_max
+        ));
+    }
+    if let Some(holder) = &input.history_holder {
+        // A colon and a space would end the finding.
+        all.push(format!(
+            "{} holds compacted history, whose space cannot be freed yet: check whether that client is slow or suspended, or close it with `kvctl clients disconnect`; the node takes the history back by itself if space runs short",
+            holder.replace(": ", ":")
         ));
     }
     all.extend(explain_latency(input));

@@ -115,7 +115,10 @@ impl NativeConnection {
 
     /// Creates the set that holds the connection's watches.
     pub(crate) fn watches(&self) -> impl Watches + use<> {
-        NativeWatches { connection: self.clone(), polls: LongPolls::new(Arc::clone(&self.service)) }
+        NativeWatches {
+            connection: self.clone(),
+            polls: LongPolls::new(Arc::clone(&self.service), &self.conn),
+        }
     }
 
     async fn run(&self, batch: Vec<Op>) -> Vec<Outcome<Response>> {

@@ -301,10 +301,8 @@ fn watches_that_keep_up_outlast_the_limit_on_held_history() {
             (next_change(&mut events).await, next_event(&mut responses).await.0),
             (first, first)
         );
-        let (end, mut pace) = (
-            Instant::now() + 3 * kv_service::WATCH_HOLD_TIME,
-            interval(Duration::from_millis(200)),
-        );
+        let (end, mut pace) =
+            (Instant::now() + 3 * kv_service::HOLD_TIME, interval(Duration::from_millis(200)));
         while pace.tick().await < end {
             let written = kv.put("busy", "").await.unwrap().revision;
             kv.compact(kv.put("other", "").await.unwrap().revision).await.unwrap();

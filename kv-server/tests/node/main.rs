@@ -22,6 +22,7 @@ mod failover;
 mod forwarded_reads;
 mod front_end_matrix;
 mod history;
+mod holds;
 mod http;
 mod large_requests;
 mod latency;

@@ -177,9 +177,9 @@ fn stalled_native_watch_does_not_keep_a_full_store_unwritable() {
         let began = Instant::now();
         while kv.put("blob", value(VALUE_BYTES)).await.is_ok() {}
         kv.compact(kv.delete("blob").await.unwrap().revision).await.unwrap();
-        assert_eq!(kv.put("a", "1").await.unwrap_err().kind(), ErrorKind::NoSpace);
-        eventually(async || kv.put("a", "1").await).await;
-        assert!(began.elapsed() < 2 * kv_service::WATCH_STALL_TIME, "{:?}", began.elapsed());
+        kv.put("a", "1").await.unwrap();
+        assert!(secured.cluster.log(1).contains("revoked a hold"));
+        assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
     });
 }
 

@@ -30,6 +30,9 @@ const CHUNKS_MAX: usize = 16;
 /// The minimum size of a chunk, except for the last one.
 const CHUNK_BYTES: usize = 64 << 10;
 
+const REVOKED: &str = "etcdserver: the snapshot was cancelled, because its client stopped reading, or the node needed the space of \
+                       its compacted history";
+
 pub(crate) fn snapshot(
     caller: Caller,
     _request: Nothing,
@@ -58,17 +61,24 @@ async fn begin(
     });
     // The task ends when the receiver is dropped.
     drop(kv_runtime::spawn_blocking(move || {
-        let export = state.export_sorted(record, || !sender.is_closed());
+        let hold = caller.service().hold_for_export(&caller.ctx);
+        let export = state.export_sorted(record, || !sender.is_closed() && hold.is_held());
         drop(turn);
-        let sent = export.map_err(status).and_then(|export| {
-            send(&export, &access, |chunk| kv_runtime::block_on(sender.send(Ok(chunk))).is_ok())
-        });
+        let emit = |chunk| {
+            let sent = kv_runtime::block_on(hold.wait_for_client(sender.send(Ok(chunk))));
+            sent.is_some_and(|sent| sent.is_ok())
+        };
+        let sent = export.map_err(status).and_then(|export| send(&export, &access, emit));
         match sent {
             // In the background, since a snapshot must not depend on a quorum.
             Ok(()) => drop(kv_runtime::spawn(async move {
                 caller.as_node().call(Request::Admin(AdminRequest::RecordBackup { unix_ms })).await
             })),
-            Err(error) => drop(kv_runtime::block_on(sender.send(Err(error)))),
+            // In the background, so that a client which does not read keeps no thread.
+            Err(error) => {
+                let error = if hold.is_held() { error } else { Status::aborted(REVOKED) };
+                drop(kv_runtime::spawn(async move { sender.send(Err(error)).await.is_ok() }));
+            }
         }
     }));
     Ok(responses.boxed())

@@ -12,6 +12,7 @@ mod driver_queue_tests;
 pub(crate) mod etcd_origin;
 pub mod events;
 pub(crate) mod fair_queue;
+pub mod holds;
 pub(crate) mod inbox;
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "they race real threads")]

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_state::HistoryPin;
 use kv_types::{
     CompareKeys, Consistency, GetRequest, OrderedOperation, OrderedTransaction, RangeRequest,
     Response, SpaceRequest, TokenId, WatchRequest,
 };
 use serde::{Deserialize, Serialize};
+
+use super::holds::Hold;
 
 /// The response to a [`ReadRequest::Barrier`], which its caller ignores.
 pub(crate) const CAUGHT_UP: Response = Response::Value { revision: 0, found: None };
@@ -36,8 +37,8 @@ pub enum ReadRequest {
     Stamps(Arc<[(u64, Bytes)]>),
     /// The revision at a Unix time in milliseconds.
     RevisionAt(u64),
-    /// Watch events, and the history that is pinned for them.
-    Changes(WatchRequest, #[serde(skip)] Option<HistoryPin>),
+    /// Watch events, and the history that is held for them.
+    Changes(WatchRequest, #[serde(skip)] Option<Hold>),
     /// The backups on record, and the incarnation.
     Backups,
     /// The space by key prefix.

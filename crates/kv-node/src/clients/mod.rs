@@ -257,6 +257,13 @@ impl Clients {
         reports
     }
 
+    /// Returns the address and the user of a connection, if it is open.
+    pub(crate) fn origin(&self, id: u64, access: &Access) -> Option<(String, String)> {
+        let client = self.open.lock().get(&id).cloned()?;
+        let ClientReport { address, user, .. } = client.report(self.clock.now(), access);
+        Some((address, show_name(&user).into_owned()))
+    }
+
     /// Returns the address with the most connections that count for no user.
     pub(crate) fn strangers(&self, access: &Access) -> Option<Strangers> {
         let (now, mut counts) = (self.clock.now(), BTreeMap::<Arc<str>, usize>::new());

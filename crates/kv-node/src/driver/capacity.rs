@@ -36,7 +36,7 @@ const LOG_TARGET: &str = "kv_server::server::capacity";
 const POLL: Duration = Duration::from_millis(200);
 const FLUSH_POLL: Duration = Duration::from_millis(20);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a defragmentation waits for the readers of compacted history.
+/// How long an urgent pass waits for the readers of compacted history.
 const READER_WAIT: Duration = Duration::from_secs(1);
 /// Between passes that are not urgent, the thread rests this many times as long as the last pass took, and at least `REST_MIN`.
 const REST_FACTOR: u32 = 10;
@@ -164,9 +164,9 @@ impl Capacity {
         self.urgency_of_usage()
     }
 
-    /// Returns whether the quota or the disk is full.
-    pub fn is_full(&self) -> bool {
-        self.urgency_of_usage() == Urgency::Full
+    /// Returns whether writes are rejected for lack of space, or are close to it.
+    pub(crate) fn is_tight(&self) -> bool {
+        self.urgency_of_usage() == Urgency::Full || self.usage().exceeds(RESUME_PERCENT)
     }
 
     fn urgency_of_usage(&self) -> Urgency {
@@ -186,6 +186,8 @@ pub(crate) struct Reclaimer<'a> {
     urgency: Urgency,
     /// Whether the last pass failed, or a reader still needed compacted history.
     must_retry: bool,
+    /// The compacted revision that a reader still needed in the last pass.
+    pinned: Option<u64>,
     has_failed: bool,
     rests_until: Instant,
 }
@@ -207,6 +209,7 @@ impl<'a> Reclaimer<'a> {
             apply,
             urgency,
             must_retry: false,
+            pinned: None,
             has_failed: false,
             rests_until,
         };
@@ -230,8 +233,10 @@ impl<'a> Reclaimer<'a> {
             (capacity.urgency(), capacity.usage(), capacity.state.engine());
         let is_bloated = usage.exceeds(WARN_PERCENT)
             && store.size().memtables > MEMTABLE_BYTES_MIN.max(usage.quota / MEMTABLE_DIVISOR);
-        let is_tight = urgency == Urgency::Full || usage.exceeds(RESUME_PERCENT);
-        let is_urgent = is_requested || urgency > self.urgency || is_compacted && is_tight;
+        let is_tight = capacity.is_tight();
+        let is_released = || self.pinned.is_some_and(|pinned| oldest_needed(&store) > pinned);
+        let is_urgent =
+            is_requested || urgency > self.urgency || is_tight && (is_compacted || is_released());
         self.urgency = self.urgency.min(urgency);
         let is_wanted = is_compacted || self.must_retry;
         if !(is_urgent || is_wanted && Instant::now() >= self.rests_until) {
@@ -249,13 +254,15 @@ impl<'a> Reclaimer<'a> {
         let flushed_at = Instant::now();
         let find_reader = || Some(oldest_needed(&store)).filter(|oldest| *oldest < revision);
         let mut pinned = find_reader();
-        while is_requested
+        // If space is tight, the holds of clients are about to be revoked.
+        while (is_requested || is_tight)
             && pinned.is_some()
             && flushed_at.elapsed() < READER_WAIT
             && !self.local.lifecycle.has_ended_within(FLUSH_POLL)
         {
             pinned = find_reader();
         }
+        self.pinned = pinned;
         // Remembered, because the urgency may fall again before the pass has returned.
         let was_cancelled = Cell::new(false);
         let is_cancelled = || {

@@ -9,6 +9,7 @@ pub(crate) mod divergence;
 pub mod etcd_metrics;
 pub mod exposition;
 pub mod health;
+pub(crate) mod holders;
 mod incidents;
 pub mod inspection;
 mod key_count;
@@ -36,7 +37,7 @@ use raft_core::Term;
 
 use crate::{
     auth::Auth,
-    base::{local::LocalNode, memory::MemoryBudget},
+    base::{holds::HistoryHolds, local::LocalNode, memory::MemoryBudget},
     clients::Clients,
     cluster::{
         ClusterHandle,
@@ -60,6 +61,7 @@ pub struct Monitor {
     clients: Arc<Clients>,
     gate: Arc<ReadGate>,
     watchers: Arc<Watchers>,
+    holds: Arc<HistoryHolds>,
     capacity: Arc<Capacity>,
     memory: Arc<MemoryBudget>,
     dispatcher: Arc<Dispatcher>,
@@ -84,6 +86,7 @@ impl Monitor {
             clients: Arc::clone(&parts.clients),
             gate: Arc::clone(&parts.gate),
             watchers: Arc::clone(&parts.watchers),
+            holds: Arc::clone(&parts.holds),
             capacity: Arc::clone(&parts.capacity),
             memory: Arc::clone(&parts.memory),
             dispatcher: Arc::clone(&parts.dispatcher),

@@ -34,6 +34,8 @@ use crate::{
 const LOG_TARGET: &str = "kv_server::server::vitals";
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// A hold on compacted history is reported from this age on. A watch that keeps up replaces its hold sooner.
+const REPORTED_HOLD: Duration = Duration::from_secs(2);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Counting open files can be slow, so it is done only once in this many ticks.
 const FILES_EVERY: u64 = 10;
@@ -285,6 +287,7 @@ impl Sampler {
             users: rates.load.users.clone(),
             strangers: self.monitor.clients.strangers(&self.monitor.auth.live.now()),
             connections_max: self.monitor.local.connections_max,
+            history_holder: self.monitor.history_holder(REPORTED_HOLD),
         }
     }
 

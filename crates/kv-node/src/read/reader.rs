@@ -8,7 +8,10 @@ use kv_types::{AdminResponse, Fault, Growing, Outcome, Overload, Response};
 use tokio::time::Instant;
 
 use crate::{
-    base::read_request::{CAUGHT_UP, ReadRequest},
+    base::{
+        holds::Hold,
+        read_request::{CAUGHT_UP, ReadRequest},
+    },
     cluster::ClusterHandle,
     handle::pending::ReadJob,
     read::gate::ReadGate,
@@ -93,7 +96,8 @@ impl Reader {
             ReadRequest::Barrier => Ok(CAUGHT_UP),
             ReadRequest::Get(get) => Reads(&self.state).get(get),
             ReadRequest::Range(range) => Reads(&self.state).range_until(range, Some(until)),
-            ReadRequest::Changes(request, pin) => {
+            ReadRequest::Changes(request, hold) => {
+                let pin = hold.as_ref().and_then(Hold::pin);
                 Reads(&self.state).changes_until(request, pin.as_ref(), Some(until))
             }
             ReadRequest::Transaction(transaction, _) => {

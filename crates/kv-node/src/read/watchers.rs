@@ -24,10 +24,13 @@ use kv_types::{Change, KeyRange, WatchRequest};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use crate::base::holds::{HistoryHolds, Hold, Purpose};
+
 /// All waiting watches of a node.
 #[derive(Debug)]
 pub struct Watchers {
     state: StateReader,
+    holds: Arc<HistoryHolds>,
     published: Mutex<Published>,
     /// The number of registered watches, and of requests that wait or are about to.
     count: AtomicUsize,
@@ -40,19 +43,26 @@ pub struct Watchers {
 struct Waker(Arc<WatchInbox>, i64);
 
 /// The woken watches of one stream or connection. Each is in it at most once.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct WatchInbox {
+    /// The id of the connection.
+    client: u64,
     state: Mutex<InboxState>,
 }
 
 #[derive(Debug, Default)]
 struct InboxState {
     woken: Vec<(i64, WatchId, Wakeup)>,
-    is_stalled: bool,
     task: Option<task::Waker>,
 }
 
 impl WatchInbox {
+    /// Creates an inbox for the connection `client`.
+    #[must_use]
+    pub fn new(client: u64) -> Arc<Self> {
+        Arc::new(Self { client, state: Mutex::default() })
+    }
+
     /// Completes when there is a watch to [take](Self::take).
     pub fn poll_filled(&self, cx: &Context<'_>) -> Poll<()> {
         let mut state = self.state.lock();
@@ -65,23 +75,23 @@ impl WatchInbox {
 
     /// Takes the woken watches, each with the stream's id and that in the list.
     pub fn take(&self) -> Vec<(i64, WatchId, Wakeup)> {
-        let mut state = self.state.lock();
-        state.is_stalled = false;
-        std::mem::take(&mut state.woken)
+        std::mem::take(&mut self.state.lock().woken)
     }
 
-    /// Stops keeping history for these watches until the next [`take`](Self::take).
-    pub fn release_history(&self) {
+    fn push(
+        &self,
+        (key, id): (i64, WatchId),
+        unchanged_until: u64,
+        holds: &Arc<HistoryHolds>,
+        pin: &HistoryPin,
+    ) {
         let mut state = self.state.lock();
-        state.is_stalled = true;
-        state.woken.iter_mut().for_each(|(.., wakeup)| wakeup.pin = None);
-    }
-
-    fn push(&self, key: i64, id: WatchId, mut wakeup: Wakeup) {
-        let mut state = self.state.lock();
-        wakeup.pin.take_if(|_| state.is_stalled);
+        // The watches that one pass wakes share a hold.
+        let last = state.woken.last().map(|(.., wakeup)| &wakeup.hold);
+        let hold = last.filter(|it| it.revision() == pin.revision() && it.is_held()).cloned();
+        let hold = hold.unwrap_or_else(|| holds.hold(self.client, Purpose::Watch, pin.clone()));
         invariant!(state.woken.iter().all(|it| it.1 != id), "a watch is woken twice");
-        state.woken.push((key, id, wakeup));
+        state.woken.push((key, id, Wakeup { unchanged_until, hold }));
         if let Some(task) = state.task.take() {
             task.wake();
         }
@@ -102,12 +112,12 @@ struct Published {
 }
 
 /// The point from which a woken request continues.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Wakeup {
     /// Its ranges have not changed up to this revision.
     pub unchanged_until: u64,
     /// Keeps the later events readable if they did not fit in the cache and have been compacted already.
-    pub pin: Option<HistoryPin>,
+    pub hold: Hold,
 }
 
 /// The result of [`Watchers::poll`].
@@ -129,10 +139,11 @@ pub struct Watcher {
 }
 
 impl Watchers {
-    pub(crate) fn new(state: StateReader) -> Self {
+    pub(crate) fn new(state: StateReader, holds: Arc<HistoryHolds>) -> Self {
         let Applied { revision, oldest_revision: oldest, .. } = state.applied();
         Self {
             state,
+            holds,
             published: Mutex::new(Published {
                 revision,
                 oldest,
@@ -319,8 +330,8 @@ impl Watchers {
     {
         let (mut list, mut pin) = (self.waiting.lock(), None);
         for Woken { id, waker: Waker(inbox, key), unchanged_until } in select(&mut list) {
-            let pin = Some(pin.get_or_insert_with(|| self.pin()).clone());
-            inbox.push(key, id, Wakeup { unchanged_until, pin });
+            let pin = pin.get_or_insert_with(|| self.pin());
+            inbox.push((key, id), unchanged_until, &self.holds, pin);
         }
     }
 }

@@ -33,6 +33,7 @@ use crate::{
         client_gate::ClientGate,
         clock::Clock,
         events::{EventKind, EventLog},
+        holds::HistoryHolds,
         lifecycle::Lifecycle,
         local::LocalNode,
         memory::MemoryBudget,
@@ -62,9 +63,9 @@ use crate::{
     },
     monitor::{
         Monitor, addresses::AddressMonitor, detour::lead_from_within_reach,
-        divergence::StateChecker, limits::count_prefixes, priority::lead_if_preferred,
-        publish::publish, relocation::Relocator, removal::check_removal, sampler::Sampler,
-        speed::compare_on_request,
+        divergence::StateChecker, holders::revoke_holds, limits::count_prefixes,
+        priority::lead_if_preferred, publish::publish, relocation::Relocator,
+        removal::check_removal, sampler::Sampler, speed::compare_on_request,
     },
     parts::NodeParts,
     peer::PeerPort,
@@ -443,6 +444,7 @@ fn assemble(
             state.clone(),
         )),
     };
+    let holds = Arc::new(HistoryHolds::new(state.clone()));
     let parts = NodeParts {
         clients: Arc::new(Clients::new(local.clock)),
         local,
@@ -451,7 +453,8 @@ fn assemble(
         telemetry,
         auth,
         gate,
-        watchers: Arc::new(Watchers::new(state.clone())),
+        watchers: Arc::new(Watchers::new(state.clone(), Arc::clone(&holds))),
+        holds,
         capacity: Arc::new(Capacity::new(state.clone(), Arc::clone(&env.settings))),
         memory,
         dispatcher: Arc::new(dispatcher),
@@ -503,6 +506,7 @@ fn spawn_tasks(
     drop(spawn_on(runtime, Arc::clone(&parts.watchers).run()));
     drop(spawn_on(runtime, Arc::clone(&parts.dispatcher).release_writes()));
     drop(spawn_on(runtime, count_prefixes(Arc::clone(monitor))));
+    drop(spawn_on(runtime, revoke_holds(Arc::clone(monitor))));
     drop(spawn_on(runtime, checker.run()));
     drop(spawn_on(runtime, publish(Arc::clone(monitor), client_addr.port())));
     drop(spawn_on(runtime, addresses.run()));

@@ -27,7 +27,8 @@ pub fn withhold(node: u64, response: &Response) -> Option<Withheld> {
     (bytes > 0).then_some(Withheld { node, kind, revision, bytes })
 }
 
-/// Builds the response to `command`, once `reader` has applied its revision. `pin` must precede the write.
+/// Builds the response to `command`, once `reader` has applied its revision. `pin` must precede the write. Without one,
+/// the revision must not be compacted.
 ///
 /// # Errors
 /// As [`Withheld::lost`], if the history cannot be read.
@@ -35,7 +36,7 @@ pub fn rebuild(
     withheld: Withheld,
     command: Bytes,
     reader: &StateReader,
-    pin: HistoryPin,
+    pin: Option<HistoryPin>,
 ) -> Outcome<Response> {
     let (reader, revision) = (reader.with_pin(pin), withheld.revision);
     let lost = |error: &dyn std::fmt::Display| withheld.lost(reader.node, error);

@@ -182,8 +182,8 @@ impl StateReader {
     }
 
     /// Returns a reader whose [`past`](Self::past) reaches back to `pin`.
-    pub(crate) fn with_pin(&self, pin: HistoryPin) -> Self {
-        Self { pin: Some(pin), ..self.clone() }
+    pub(crate) fn with_pin(&self, pin: Option<HistoryPin>) -> Self {
+        Self { pin, ..self.clone() }
     }
 
     /// Returns a reader that also sees the compacted history that backups hold.

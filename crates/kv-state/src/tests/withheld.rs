@@ -28,7 +28,8 @@ fn follower_rebuilds_every_response_after_a_compaction() {
                 continue;
             };
             let command = command::encode(logged.request.as_ref().unwrap());
-            let found = rebuild(withheld, command, &reader, pin.clone()).map_err(WireError::from);
+            let found =
+                rebuild(withheld, command, &reader, Some(pin.clone())).map_err(WireError::from);
             assert_eq!(found, response, "seed {seed}, entry {index}: {logged:?}");
             rebuilt += 1;
         }
@@ -52,6 +53,6 @@ fn missing_history_is_reported_as_an_applied_write() {
     let responses = apply(&mut applier, &log, 1, 3).unwrap();
     let withheld = withhold(NODE, responses[1].1.as_ref().unwrap()).unwrap();
     let (reader, command) = (applier.reader(), command::encode(log[1].request.as_ref().unwrap()));
-    let error = rebuild(withheld, command, &reader, reader.pin_history()).unwrap_err();
+    let error = rebuild(withheld, command, &reader, None).unwrap_err();
     assert_matches!(error, Fault::ResponseLost { revision: 3, .. }, "{error}");
 }

@@ -12,24 +12,17 @@ mod invalid_token;
 mod multicast;
 mod requests;
 
-use std::{
-    collections::BTreeSet,
-    pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-};
+use std::{collections::BTreeSet, pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use etcd_wire::messages::{WatchCreateRequest, WatchRequest, WatchResponse, Watching};
 use futures::{Stream, StreamExt as _, TryStreamExt as _, future::OptionFuture, stream};
 use kv_net::when_woken;
-use kv_service::{GaugeGuard, Subscription, Update, WATCH_HOLD_TIME, WATCH_STALL_TIME};
+use kv_service::{GaugeGuard, Subscription, Update};
 use kv_types::{Fault, KeyRange, Threshold};
 use tokio::{
     sync::mpsc,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep_until},
 };
 
 use self::{
@@ -71,13 +64,11 @@ pub(crate) fn watch(
 ) -> impl Stream<Item = GrpcResult<Multicast>> + Send + 'static {
     let (outbox, mut receiver) = mpsc::channel(OUTBOX_CAPACITY.get());
     let events = Arc::clone(&caller.service().etcd_metrics().events);
-    let taken = Arc::new(AtomicUsize::new(0));
     let watches = Watches {
         subscription: Subscription::new(Arc::clone(caller.service()), caller.ctx.clone()),
         counted: caller.service().etcd_metrics().watches.hold(0),
         caller,
         outbox,
-        taken: Arc::clone(&taken),
         holdings,
         ended: BTreeSet::new(),
         next_id: 0,
@@ -93,10 +84,7 @@ pub(crate) fn watch(
         // Responses are built lazily, since all of them together might not fit in memory.
         Outgoing::Batch(batch) => stream::iter(batch.into_responses().map(Ok)).right_stream(),
     });
-    responses.inspect_ok(move |response| {
-        taken.fetch_add(1, Ordering::Relaxed);
-        events.add(response.event_count() as u64);
-    })
+    responses.inspect_ok(move |response| events.add(response.event_count() as u64))
 }
 
 /// Returns the response to a request that creates no watch.
@@ -115,8 +103,6 @@ fn rejection(caller: &Caller, reason: &str) -> WatchResponse {
 struct Watches {
     caller: Caller,
     outbox: mpsc::Sender<Outgoing>,
-    /// The number of responses that the connection has taken. One item of the outbox can yield thousands.
-    taken: Arc<AtomicUsize>,
     holdings: Holdings,
     subscription: Subscription<Member>,
     counted: GaugeGuard,
@@ -172,23 +158,7 @@ impl Watches {
     }
 
     async fn send(&mut self, item: Outgoing) -> Result<(), Disconnected> {
-        if self.outbox.capacity() == 0 && !Box::pin(self.is_read_in_time()).await {
-            self.subscription.release_history();
-        }
         self.outbox.reserve().await.map(|permit| permit.send(item)).map_err(|_closed| Disconnected)
-    }
-
-    /// Waits for room in the outbox, for as long as the watches may keep their history.
-    async fn is_read_in_time(&mut self) -> bool {
-        let (until, mut taken) =
-            (Instant::now() + WATCH_HOLD_TIME, self.taken.load(Ordering::Relaxed));
-        while timeout(WATCH_STALL_TIME, self.outbox.reserve()).await.is_err() {
-            let before = std::mem::replace(&mut taken, self.taken.load(Ordering::Relaxed));
-            if taken == before || until <= Instant::now() {
-                return false;
-            }
-        }
-        true
     }
 
     async fn deliver(&mut self, update: Update) -> Result<(), Disconnected> {
