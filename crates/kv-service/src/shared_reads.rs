@@ -29,10 +29,28 @@ struct Running {
 
 /// What a watch does about its next page of history.
 pub(super) enum Turn<'a> {
-    /// It takes the changes that another has read, which are complete up to this revision.
-    Shared(Vec<Change>, u64),
+    /// It takes its part of the page that another has read.
+    Shared(SharedPage),
     /// It reads the page, and passes that on if others may wait for it.
     Read(Option<Reading<'a>>),
+}
+
+/// The end of a page. A watch copies it only once it has the memory.
+pub(super) struct SharedPage {
+    page: Page,
+    after: u64,
+}
+
+impl SharedPage {
+    pub(super) fn changes(&self) -> &[Change] {
+        let changes = &self.page.0;
+        &changes[changes.partition_point(|it| it.revision <= self.after)..]
+    }
+
+    /// Returns the revision up to which the changes are complete.
+    pub(super) fn revision(&self) -> u64 {
+        self.page.1
+    }
 }
 
 /// A read that others can wait for, until this is dropped.
@@ -59,11 +77,8 @@ impl SharedReads {
             Entry::Occupied(_) => return Turn::Read(None),
         };
         let page = page.wait_for(Option::is_some).await.ok().and_then(|page| page.clone());
-        match page.as_deref() {
-            Some((changes, revision)) if *revision > after => Turn::Shared(
-                changes[changes.partition_point(|it| it.revision <= after)..].to_vec(),
-                *revision,
-            ),
+        match page {
+            Some(page) if page.1 > after => Turn::Shared(SharedPage { page, after }),
             Some(_) | None => Turn::Read(None),
         }
     }
@@ -114,9 +129,8 @@ mod tests {
             &[6, 7].map(|revision| Change { revision, key: "a".into(), now: None, previous: None }),
             8,
         );
-        assert!(
-            matches!(within.await, Turn::Shared(changes, 8) if changes.len() == 1 && changes[0].revision == 7)
-        );
+        let Turn::Shared(page) = within.await else { panic!("the page has its changes") };
+        assert!(matches!((page.changes(), page.revision()), ([Change { revision: 7, .. }], 8)));
         assert!(matches!(beyond.await, Turn::Read(None)));
         assert!(reads.0.lock().is_empty());
     }

@@ -12,7 +12,7 @@ use kv_net::Reservation;
 use kv_state::{
     access::{Keys, Need},
     answer_bytes,
-    response_size::memory_bytes,
+    response_size::{event_bytes, memory_bytes},
     validation,
 };
 use kv_telemetry::audit::ResponseRecord;
@@ -201,25 +201,30 @@ impl Service {
         let (mut payer, mut prepaid) = (ctx.payer_of_events(), Charge::default());
         loop {
             let polled = self.poll_changes(&request, client_after, &inbox);
-            let (polled, reading) = match polled {
+            let turn = match polled {
                 Polled::NotCached if self.dispatcher.consensus.is_recovered() => {
                     let is_pinned = hold.as_ref().is_some_and(Hold::is_held);
-                    match Box::pin(self.history_reads.turn(&request, is_pinned)).await {
-                        Turn::Shared(changes, revision) if changes.is_empty() => {
-                            request.after = revision;
-                            continue;
-                        }
-                        Turn::Shared(changes, revision) => (Polled::Ready(changes, revision), None),
-                        Turn::Read(reading) => (Polled::NotCached, reading),
-                    }
+                    Box::pin(self.history_reads.turn(&request, is_pinned)).await
                 }
-                polled @ (Polled::Ready(..) | Polled::Pending(_) | Polled::NotCached) => {
-                    (polled, None)
-                }
+                Polled::Ready(..) | Polled::Pending(_) | Polled::NotCached => Turn::Read(None),
             };
-            let found = match polled {
-                Polled::Pending(watcher) => Continue(watcher),
-                Polled::Ready(changes, revision) => {
+            let found = match (polled, turn) {
+                (_, Turn::Shared(page)) if page.changes().is_empty() => {
+                    request.after = page.revision();
+                    continue;
+                }
+                (_, Turn::Shared(page)) => {
+                    auth.recheck_read(&permission)?;
+                    let bytes = page.changes().iter().map(event_bytes).sum();
+                    Break(payer.try_charge(bytes).ok_or(bytes).map(|charge| {
+                        let (revision, changes) = (page.revision(), page.changes().to_vec());
+                        let response = Response::Changes { revision, changes };
+                        record_cost(answer_bytes(&response), Duration::ZERO);
+                        (response, charge)
+                    }))
+                }
+                (Polled::Pending(watcher), Turn::Read(_)) => Continue(watcher),
+                (Polled::Ready(changes, revision), Turn::Read(_)) => {
                     auth.recheck_read(&permission)?;
                     // The cache may evict these events before they are sent.
                     let response = Response::Changes { revision, changes };
@@ -227,7 +232,7 @@ impl Service {
                     let bytes = memory_bytes(&response);
                     Break(payer.try_charge(bytes).map(|charge| (response, charge)).ok_or(bytes))
                 }
-                Polled::NotCached => {
+                (Polled::NotCached, Turn::Read(reading)) => {
                     let read = ReadRequest::Changes(request.clone(), hold.clone());
                     let jobs = iter::once(Job::Read(read, Arc::clone(&auth)));
                     let deadline = next_deadline();
@@ -238,8 +243,11 @@ impl Service {
                     let result =
                         result.ok_or(Fault::Timeout { node })?.and_then(Success::into_response);
                     record_cost(result.as_ref().map_or(0, answer_bytes), batch.reader_time());
-                    if let (Some(reading), Ok(Response::Changes { revision, changes })) =
-                        (reading, &result)
+                    // Sharing takes a copy, which is of no use unless a second watch can be charged too.
+                    let capacity = self.memory().share(MemoryUse::Responses).capacity();
+                    if let Ok(response @ Response::Changes { revision, changes }) = &result
+                        && let Some(reading) = reading
+                        && payer.cost(memory_bytes(response)) <= capacity / 2
                     {
                         reading.share(changes, *revision);
                     }

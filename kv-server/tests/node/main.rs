@@ -24,6 +24,7 @@ mod front_end_matrix;
 mod history;
 mod holds;
 mod http;
+mod large_events;
 mod large_requests;
 mod latency;
 mod logins;

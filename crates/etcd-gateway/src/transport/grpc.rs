@@ -155,7 +155,7 @@ pub(crate) fn respond(caller: &Caller, reply: impl Reply) -> GrpcResult<Response
 }
 
 /// An item of a response stream: one or more messages.
-pub(crate) trait Messages: Send {
+pub(crate) trait Messages: Send + Sync {
     /// Returns the memory that the encoding takes.
     fn bytes(&self) -> usize;
 

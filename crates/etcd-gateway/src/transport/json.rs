@@ -12,7 +12,6 @@ use hyper::{
 };
 use kv_net::IncomingBody;
 use kv_service::BodyMemory;
-use prost::Message;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Deserializer, json};
 use tokio::task::coop::consume_budget;
@@ -22,6 +21,7 @@ use crate::{
     caller::Caller,
     errors::{GrpcResult, rejected},
     transport::{
+        grpc::Messages,
         memory::{CallPermit, Cover, meter},
         reply::{Encoded, Reply},
         request_body::{RequestBody, cover, message_bytes_max},
@@ -125,7 +125,7 @@ fn into_body(caller: &Caller, encoded: Encoded, chunk_bytes: usize) -> Body {
 }
 
 /// Returns the response to a streaming call: one object per line, up to the first error.
-pub(crate) fn respond_all<A: Message + Serialize + 'static>(
+pub(crate) fn respond_all<A: Messages + Serialize + 'static>(
     caller: Caller,
     permit: Arc<CallPermit>,
     responses: impl Stream<Item = GrpcResult<A>> + Send + 'static,
@@ -137,7 +137,7 @@ pub(crate) fn respond_all<A: Message + Serialize + 'static>(
 }
 
 /// Like [`respond_all`], but waits for the first response. If that is an error, it sets the status code.
-pub(crate) async fn respond_all_with_status<A: Message + Serialize + 'static>(
+pub(crate) async fn respond_all_with_status<A: Messages + Serialize + 'static>(
     caller: Caller,
     permit: Arc<CallPermit>,
     responses: impl Stream<Item = GrpcResult<A>> + Send + 'static,
@@ -152,19 +152,26 @@ pub(crate) async fn respond_all_with_status<A: Message + Serialize + 'static>(
     response
 }
 
-async fn measure<A: Message + Serialize>(caller: Caller, response: A) -> GrpcResult<(usize, A)> {
-    let bytes = caller.service().offload().run(response.encoded_len(), || json_len(&response));
-    Ok((bytes.await, response))
+/// Returns the size of a response's line, and the response with that size.
+async fn measure<A: Messages + Serialize>(
+    caller: Caller,
+    result: A,
+) -> GrpcResult<(usize, (usize, A))> {
+    let (bytes, line) = (result.bytes(), Line { result });
+    let bytes = caller.service().offload().run(bytes, || json_len(&line) + 1).await;
+    Ok((bytes, (bytes, line.result)))
 }
 
-async fn encode_line<A: Message + Serialize>(
+async fn encode_line<A: Messages + Serialize>(
     caller: Caller,
-    next: GrpcResult<(A, Cover)>,
+    next: GrpcResult<((usize, A), Cover)>,
 ) -> serde_json::Result<Frame<Bytes>> {
     let (mut line, memory) = match next {
-        Ok((result, memory)) => {
-            let (bytes, encode) = (result.encoded_len(), || serde_json::to_vec(&Line { result }));
-            (caller.service().offload().run(bytes, encode).await?, memory)
+        Ok(((length, result), memory)) => {
+            let (bytes, mut line) = (result.bytes(), Vec::with_capacity(length));
+            let encode = || serde_json::to_writer(&mut line, &Line { result });
+            caller.service().offload().run(bytes, encode).await?;
+            (line, memory)
         }
         Err(status) => {
             (serde_json::to_vec(&json!({ "error": describe(&status) }))?, Cover::default())

@@ -141,6 +141,11 @@ impl MemoryBudget {
         }
     }
 
+    /// Returns the limit on the memory of the events that one revision sends to one watch. It leaves room for their encoding.
+    pub(crate) fn revision_bytes_max(&self) -> usize {
+        self.total.capacity() / 8 * 5
+    }
+
     /// Reserves `bytes` without waiting.
     ///
     /// # Errors

@@ -30,6 +30,8 @@ pub(crate) struct Reader {
     /// The limit on the response bytes of one native call. Further reads are rejected as overloaded, and the client retries
     /// them.
     pub(crate) answer_bytes_max: usize,
+    /// The limit on the memory of one revision's events.
+    pub(crate) revision_bytes_max: usize,
     pub(crate) gate: Arc<ReadGate>,
 }
 
@@ -98,7 +100,13 @@ impl Reader {
             ReadRequest::Range(range) => Reads(&self.state).range_until(range, Some(until)),
             ReadRequest::Changes(request, hold) => {
                 let pin = hold.as_ref().and_then(Hold::pin);
-                Reads(&self.state).changes_until(request, pin.as_ref(), Some(until))
+                Reads(&self.state).changes_on_account(
+                    request,
+                    pin.as_ref(),
+                    Some(until),
+                    account,
+                    self.revision_bytes_max,
+                )
             }
             ReadRequest::Transaction(transaction, _) => {
                 read_on_account(&self.state, transaction, account)

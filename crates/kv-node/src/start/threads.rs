@@ -43,13 +43,14 @@ pub(super) struct Threads {
 impl Threads {
     /// Starts the threads of each read queue.
     pub(super) fn start_readers(&self, config: &ServerConfig) -> io::Result<()> {
-        let NodeParts { local, cluster, telemetry, state, gate, .. } = &*self.parts;
+        let NodeParts { local, cluster, telemetry, state, gate, memory, .. } = &*self.parts;
         let reader = Reader {
             node: local.node(),
             state: state.clone(),
             cluster: Arc::clone(cluster),
             telemetry: Arc::clone(telemetry),
             answer_bytes_max: FrameLimits::of(config).client / 2,
+            revision_bytes_max: memory.revision_bytes_max(),
             gate: Arc::clone(gate),
         };
         for _ in 0..config.storage.reader_threads.max(1) {

@@ -324,7 +324,7 @@ impl Applier {
         meta
     }
 
-    /// Returns whether watch events need a replaced value of this length. Once the values exceed the event cache, the run
+    /// Returns whether watch events need a replaced value of this length. Once the events exceed the event cache, the run
     /// stops collecting events.
     pub(crate) fn keeps_previous(&mut self, value_len: usize) -> bool {
         self.changes.take_if(|events| !events.reserve(value_len));
@@ -352,7 +352,9 @@ impl Applier {
         if let Some(events) = &mut self.changes {
             let show = |row: &Row| row.key_value(key.clone());
             let (now, previous) = (now.map(show), before.map(show));
-            events.push(Change { revision, key: key.clone(), now, previous });
+            if !events.push(Change { revision, key: key.clone(), now, previous }) {
+                self.changes = None;
+            }
         }
     }
 

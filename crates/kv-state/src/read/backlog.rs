@@ -23,6 +23,7 @@ use crate::{
         event_page::{Page, Stored},
         events::HistoryPin,
         external_sort::{Record, Sorted, Sorter, WHOLE_BYTES_MAX, position},
+        large_revision::Allowance,
         reader::StateReader,
     },
 };
@@ -69,7 +70,7 @@ impl SortedHistory {
     }
 }
 
-fn hash_of(ranges: &[KeyRange]) -> u64 {
+pub(super) fn hash_of(ranges: &[KeyRange]) -> u64 {
     BuildHasherDefault::<DefaultHasher>::new().hash_one(ranges)
 }
 
@@ -102,6 +103,7 @@ impl StateReader {
         base: &HistoryPin,
         request: &WatchRequest,
         current: u64,
+        allowance: Allowance<'_>,
     ) -> Result<Option<(Vec<Change>, u64)>, Fault> {
         let Some(history) = self.sorted_history(base, request, current)? else { return Ok(None) };
         let Some(records) = &history.records else { return Ok(None) };
@@ -110,7 +112,7 @@ impl StateReader {
             self.load(base, record).and_then(|stored| page.push(stored)).map_err(io::Error::other)
         });
         let page = match visited.map_err(io::Error::downcast::<Fault>) {
-            Ok(()) => Some(page.finish()),
+            Ok(()) => Some(page.finish(allowance)?),
             Err(Ok(error)) => return Err(error),
             // The temporary file is unreadable, but the store may be fine.
             Err(Err(_)) => None,

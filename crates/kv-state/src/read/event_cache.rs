@@ -11,16 +11,16 @@ use std::{
     },
 };
 
-use kv_types::{Change, KeyRange, Threshold};
+use kv_types::{Change, Threshold, WatchRequest};
 use parking_lot::RwLock;
 
-use crate::{keys::matches, read::events};
+use crate::{
+    keys::matches,
+    read::{events, response_size::event_bytes},
+};
 
 /// The default capacity of the cache.
 const CACHE_BYTES: usize = 32 << 20;
-
-/// The cost of an event in addition to its key and values.
-const OVERHEAD_BYTES: usize = 256;
 
 /// The number of runs without a read after which the cache is disabled.
 const IDLE_RUNS_MAX: Threshold = Threshold::new("idle runs", 20_000);
@@ -40,8 +40,12 @@ impl RunEvents {
         self.bytes <= self.capacity
     }
 
-    pub(crate) fn push(&mut self, change: Change) {
+    /// Adds an event whose previous value has been reserved, and returns whether the run still fits in the cache.
+    pub(crate) fn push(&mut self, change: Change) -> bool {
+        let previous = change.previous.as_ref().map_or(0, |it| it.value.len());
+        let fits = self.reserve(event_bytes(&change) - previous);
         self.changes.push(change);
+        fits
     }
 }
 
@@ -112,13 +116,13 @@ impl EventCache {
         let mut ring = self.ring.write();
         ring.revision = revision;
         for change in changes {
-            ring.bytes += bytes(&change);
+            ring.bytes += event_bytes(&change);
             ring.changes.push_back(change);
         }
         while ring.bytes > self.capacity
             && let Some(oldest) = ring.changes.pop_front()
         {
-            ring.bytes -= bytes(&oldest);
+            ring.bytes -= event_bytes(&oldest);
             // The rest of this revision is incomplete now.
             ring.complete_after = ring.complete_after.max(oldest.revision);
         }
@@ -136,46 +140,41 @@ impl EventCache {
         ring.after(after).map(|changes| changes.for_each(visit)).is_some()
     }
 
-    /// Returns the events in `ranges` after a revision, and the revision up to which they are complete. It stops at the
-    /// first revision boundary after `bytes_max`. Returns `None` if some events have been evicted, or if it would pass more than
-    /// `skips_max` events of other keys.
+    /// Returns the requested events, and the revision up to which they are complete. They exceed `bytes_max` only if they are
+    /// those of one revision. Returns `None` if some events have been evicted, or if it would pass more than `skips_max` events of
+    /// other keys.
     pub(crate) fn after(
         &self,
-        after: u64,
-        ranges: &[KeyRange],
+        request: &WatchRequest,
         bytes_max: usize,
         mut skips_max: usize,
     ) -> Option<(Vec<Change>, u64)> {
         self.idle_runs.store(0, Ordering::Relaxed);
         let ring = self.ring.read();
-        let (mut found, mut size): (Vec<Change>, usize) = (Vec::new(), 0);
-        for change in ring.after(after)? {
-            if size > bytes_max
-                && let Some(last) = found.last()
-                && last.revision < change.revision
-            {
-                let upto = change.revision - 1;
-                return Some((found, upto));
-            }
-            if matches(ranges, &change.key) {
-                size += bytes(change);
-                found.push(change.clone());
+        let (mut found, mut size) = (Vec::<Change>::new(), 0);
+        for Change { revision, key, now, previous } in ring.after(request.after)? {
+            if matches(&request.ranges, key) {
+                let previous = previous.as_ref().filter(|_| request.previous).cloned();
+                let change =
+                    Change { revision: *revision, key: key.clone(), now: now.clone(), previous };
+                size += event_bytes(&change);
+                found.push(change);
             } else {
                 skips_max = skips_max.checked_sub(1)?;
             }
+            if size > bytes_max && found.first().is_some_and(|first| first.revision < *revision) {
+                found.truncate(found.partition_point(|it| it.revision < *revision));
+                return Some((found, revision - 1));
+            }
         }
-        Some((found, ring.revision.max(after)))
+        Some((found, ring.revision.max(request.after)))
     }
-}
-
-fn bytes(change: &Change) -> usize {
-    let of = |item: &Option<kv_types::KeyValue>| item.as_ref().map_or(0, |item| item.value.len());
-    OVERHEAD_BYTES + change.key.len() + of(&change.now) + of(&change.previous)
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use kv_types::KeyRange;
 
     use super::*;
 
@@ -190,6 +189,17 @@ mod tests {
 
     fn range(start: &'static str, end: Option<&'static str>) -> KeyRange {
         KeyRange { start: Bytes::from(start), end: end.map(Bytes::from) }
+    }
+
+    fn watch(after: u64, ranges: &[KeyRange]) -> WatchRequest {
+        WatchRequest { ranges: ranges.to_vec(), after, previous: true, wait_ms: 0 }
+    }
+
+    #[test]
+    fn run_of_tiny_events_is_not_collected_beyond_the_capacity() {
+        let capacity = 10 * event_bytes(&change(2, "k"));
+        let mut run = RunEvents { changes: Vec::new(), bytes: 0, capacity };
+        assert_eq!((0..100).take_while(|_| run.push(change(2, "k"))).count(), 10);
     }
 
     #[test]
@@ -208,33 +218,44 @@ mod tests {
                 (keys, upto)
             })
         };
-        assert_eq!(keys(cache.after(3, &all, 1 << 20, 1)), None, "something may be missing");
-        assert_eq!(keys(cache.after(4, &all, 1 << 20, 1)), Some(("abc".to_owned(), 6)));
         assert_eq!(
-            keys(cache.after(5, &[range("b", Some("c"))], 1 << 20, 1)),
+            keys(cache.after(&watch(3, &all), 1 << 20, 1)),
+            None,
+            "something may be missing"
+        );
+        assert_eq!(keys(cache.after(&watch(4, &all), 1 << 20, 1)), Some(("abc".to_owned(), 6)));
+        assert_eq!(
+            keys(cache.after(&watch(5, &[range("b", Some("c"))]), 1 << 20, 1)),
             Some(("b".to_owned(), 6))
         );
-        assert_eq!(keys(cache.after(6, &all, 1 << 20, 1)), Some((String::new(), 6)), "nothing new");
         assert_eq!(
-            keys(cache.after(9, &all, 1 << 20, 1)),
+            keys(cache.after(&watch(6, &all), 1 << 20, 1)),
+            Some((String::new(), 6)),
+            "nothing new"
+        );
+        assert_eq!(
+            keys(cache.after(&watch(9, &all), 1 << 20, 1)),
             Some((String::new(), 9)),
             "ahead of this node"
         );
         cache.publish(events(vec![change(7, "d"), change(7, "e"), change(8, "f")]), 8);
-        let first = keys(cache.after(6, &all, 1, 1));
+        let first = keys(cache.after(&watch(6, &all), 1, 1));
         assert_eq!(first, Some(("de".to_owned(), 7)), "a revision is never split");
+        let two_events = 2 * event_bytes(&change(6, "b"));
+        let first = keys(cache.after(&watch(4, &all), two_events, 1));
+        assert_eq!(first, Some(("a".to_owned(), 5)), "the next revision would exceed the page");
     }
 
     #[test]
     fn cache_is_bounded_and_reports_eviction() {
         let cache = EventCache { capacity: 1 << 20, ..EventCache::default() };
-        let most = (cache.capacity / (OVERHEAD_BYTES + 1)) as u64;
+        let most = (cache.capacity / event_bytes(&change(1, "k"))) as u64;
         for revision in 1..=most + 10 {
             cache.publish(events(vec![change(revision, "k")]), revision);
         }
         let all = [range("", None)];
-        assert!(cache.after(9, &all, usize::MAX, 1).is_none(), "too long ago");
-        let (left, upto) = cache.after(20, &all, usize::MAX, 1).unwrap();
+        assert!(cache.after(&watch(9, &all), usize::MAX, 1).is_none(), "too long ago");
+        let (left, upto) = cache.after(&watch(20, &all), usize::MAX, 1).unwrap();
         assert_eq!((left.len() as u64, upto), (most - 10, most + 10));
     }
 }

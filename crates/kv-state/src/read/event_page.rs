@@ -1,15 +1,17 @@
 //! [`Page`]: as many whole revisions of events from history as fit in a response.
 
 use bytes::Bytes;
-use kv_types::{Change, Fault, KeyValue, Threshold, WatchRequest};
+use kv_types::{Change, Fault, WatchRequest};
 
 use crate::{
     model::row::Row,
-    read::{events::HistoryPin, reader::StateReader},
+    read::{
+        events::HistoryPin,
+        large_revision::{Allowance, UNRESERVED_BYTES},
+        reader::StateReader,
+        response_size::event_bytes,
+    },
 };
-
-/// Bounds the memory of a page of tiny events.
-const REVISIONS_MAX: Threshold = Threshold::new("page revisions", 10_000);
 
 /// An event from history, with the ordinal of its row; a delete has none.
 pub(super) struct Stored {
@@ -28,70 +30,91 @@ impl Stored {
         (self.change.revision, self.ordinal, &self.change.key)
     }
 
+    pub(super) const fn change(&self) -> &Change {
+        &self.change
+    }
+
+    /// Adds the value that the event has replaced, if `base` retains it.
+    pub(super) fn read_previous(
+        &mut self,
+        reader: &StateReader,
+        base: &HistoryPin,
+    ) -> Result<(), Fault> {
+        let Change { revision, key, previous, .. } = &mut self.change;
+        if *revision > base.revision() {
+            let row = reader.row_in(&reader.advance(base, *revision - 1)?, key)?;
+            *previous = row.map(|row| row.key_value(key.clone()));
+        }
+        Ok(())
+    }
+
     /// Puts events in their order, and removes the duplicates that overlapping ranges yield.
     pub(super) fn sort(events: &mut Vec<Self>) {
         events.sort_unstable_by(|a, b| a.position().cmp(&b.position()));
         events.dedup_by(|a, b| a.position() == b.position());
+    }
+
+    /// Returns the changes in their order. The list keeps its allocation.
+    pub(super) fn into_changes(mut events: Vec<Self>) -> Vec<Change> {
+        Self::sort(&mut events);
+        events.into_iter().map(|it| it.change).collect()
     }
 }
 
 /// A page that is being filled, by ascending revision.
 pub(super) struct Page<'a> {
     reader: &'a StateReader,
-    /// The state from which previous values are read, if they are wanted.
-    base: Option<&'a HistoryPin>,
+    base: &'a HistoryPin,
+    request: &'a WatchRequest,
     events: Vec<Stored>,
-    /// The sizes of the keys with their new values, and of the previous values. The limits apply to each.
+    /// The memory of the events.
     bytes: usize,
-    previous_bytes: usize,
-    /// The number of revisions before that of the latest event.
-    revisions: usize,
+    /// Whether the page consists of the revision `upto`, which needs a reservation.
+    is_large: bool,
     upto: u64,
 }
 
 impl<'a> Page<'a> {
     /// Creates a page that ends at `upto`, unless it fills up.
-    pub(super) fn new(
+    pub(super) const fn new(
         reader: &'a StateReader,
         base: &'a HistoryPin,
-        request: &WatchRequest,
+        request: &'a WatchRequest,
         upto: u64,
     ) -> Self {
-        let base = request.previous.then_some(base);
-        Self { reader, base, events: Vec::new(), bytes: 0, previous_bytes: 0, revisions: 0, upto }
+        Self { reader, base, request, events: Vec::new(), bytes: 0, is_large: false, upto }
     }
 
-    /// Adds the next event. Returns `false` if the page ends before its revision.
+    /// Adds the next event. Returns `false` if the page needs no more.
     pub(super) fn push(&mut self, mut event: Stored) -> Result<bool, Fault> {
-        let (reader, &mut Change { revision, ref key, ref now, ref mut previous }) =
-            (self.reader, &mut event.change);
+        let revision = event.change.revision;
         if revision > self.upto {
             return Ok(false);
         }
-        if let Some(base) = self.base.filter(|base| revision > base.revision()) {
-            let row = reader.row_in(&reader.advance(base, revision - 1)?, key)?;
-            *previous = row.map(|row| row.key_value(key.clone()));
+        if self.request.previous {
+            event.read_previous(self.reader, self.base)?;
         }
-        let size = |item: &Option<KeyValue>| item.as_ref().map_or(0, |item| item.value.len());
-        self.bytes += key.len() + size(now);
-        self.previous_bytes += size(previous);
-        self.revisions +=
-            usize::from(self.events.last().is_some_and(|it| it.change.revision < revision));
-        let bytes = self.bytes.max(self.previous_bytes);
-        let is_full = bytes > reader.page_bytes_max || self.revisions == REVISIONS_MAX.get();
-        if is_full && self.revisions > 0 {
+        self.bytes += event_bytes(&event.change);
+        let is_first = self.events.first().is_none_or(|it| it.change.revision == revision);
+        if !is_first && self.bytes > self.reader.event_page_bytes() {
             self.events.truncate(self.events.partition_point(|it| it.change.revision < revision));
             self.upto = revision - 1;
             return Ok(false);
         }
-        reader.check_revision_size(bytes)?;
+        if is_first && self.bytes > UNRESERVED_BYTES.get() {
+            (self.events, self.is_large, self.upto) = (Vec::new(), true, revision);
+            return Ok(false);
+        }
         self.events.push(event);
         Ok(true)
     }
 
     /// Returns the changes, and the revision up to which they are complete.
-    pub(super) fn finish(mut self) -> (Vec<Change>, u64) {
-        Stored::sort(&mut self.events);
-        (self.events.into_iter().map(|it| it.change).collect(), self.upto)
+    pub(super) fn finish(self, allowance: Allowance<'_>) -> Result<(Vec<Change>, u64), Fault> {
+        let changes = match self.is_large {
+            true => self.reader.large_revision(self.base, self.request, self.upto, allowance)?,
+            false => Stored::into_changes(self.events),
+        };
+        Ok((changes, self.upto))
     }
 }

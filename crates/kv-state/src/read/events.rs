@@ -18,7 +18,6 @@ use lsm_store::{Error, SequenceNumber, View, is_in_memory};
 
 use crate::{
     keys::bounds,
-    limits::TRANSACTION_BYTES_MAX,
     model::{
         partitions::DATA,
         row::{Row, RowHeader},
@@ -26,7 +25,10 @@ use crate::{
     },
     read::{
         event_page::{Page, Stored},
-        reader::{ITEM_OVERHEAD_BYTES, Reads, StateReader},
+        large_revision::{Allowance, UNRESERVED_BYTES},
+        reader::{Reads, StateReader},
+        response_size::{EVENT_BYTES, event_bytes},
+        txn_response::{ResponseAccount, Uncharged},
     },
 };
 
@@ -43,8 +45,8 @@ const INLINE_BYTES_MAX: Threshold = Threshold::new("inline history", 32 << 10).a
 /// The number of changes that [`StateReader::visit_stored_changes`] passes at once.
 const VISITED_AT_ONCE: Threshold = Threshold::new("visited changes", 1_024);
 
-/// The limit on the events of one revision: the old and new values of the largest transaction.
-const REVISION_BYTES_MAX: usize = 2 * TRANSACTION_BYTES_MAX;
+/// The limit on a page of several revisions, whatever `limits.page` is. By default, gRPC clients reject messages above 4 MiB.
+const PAGE_BYTES_MAX: usize = 3 << 20;
 
 /// Keeps all events after a revision readable, even across a compaction. This delays the reclaiming of space, so hold it
 /// only briefly.
@@ -90,9 +92,24 @@ impl Reads<'_> {
         pin: Option<&HistoryPin>,
         deadline: Option<Instant>,
     ) -> Outcome<Response> {
+        self.changes_on_account(request, pin, deadline, &Uncharged, usize::MAX)
+    }
+
+    /// Like [`changes_until`](Self::changes_until). The events of a large revision are charged to `account` before they are built,
+    /// and may take `memory_max`.
+    pub fn changes_on_account(
+        &self,
+        request: &WatchRequest,
+        pin: Option<&HistoryPin>,
+        deadline: Option<Instant>,
+        account: &dyn ResponseAccount,
+        memory_max: usize,
+    ) -> Outcome<Response> {
         let (changes, revision) = match self.recent_changes(request) {
             Some(found) => found,
-            None => self.older_changes(request, pin, deadline)?,
+            None => {
+                self.older_changes(request, pin, Allowance { account, memory_max, deadline })?
+            }
         };
         Ok(Response::Changes { revision, changes })
     }
@@ -138,9 +155,9 @@ impl Reads<'_> {
         let (view, (lower, upper)) = (self.advance(&base, current).ok()?, bounds(range));
         let versions = view.changes(DATA, SequenceNumber(after + 1), lower, upper);
         let mut versions = versions.ok().filter(is_in_memory)?;
-        let mut room = INLINE_BYTES_MAX.get().min(self.page_bytes_max);
+        let mut room = INLINE_BYTES_MAX.get();
         let mut decode = |row: Option<Bytes>, revision: u64| -> Option<Option<KeyValue>> {
-            room = room.checked_sub(ITEM_OVERHEAD_BYTES + key.len())?;
+            room = room.checked_sub(EVENT_BYTES + key.len())?;
             let Some(row) = row else { return Some(None) };
             let (header, layout) = RowHeader::decode(&row).ok()?;
             // Before the value is decompressed.
@@ -163,7 +180,8 @@ impl Reads<'_> {
                 change.previous = std::mem::replace(&mut previous, change.now.clone());
             }
         }
-        Some((changes, current))
+        let bytes: usize = changes.iter().map(event_bytes).sum();
+        (bytes <= self.event_page_bytes()).then_some((changes, current))
     }
 }
 
@@ -179,10 +197,10 @@ impl StateReader {
         &self,
         request: &WatchRequest,
         pin: Option<&HistoryPin>,
-        deadline: Option<Instant>,
+        allowance: Allowance<'_>,
     ) -> Result<(Vec<Change>, u64), Fault> {
         let cached = || self.cached_changes(request, usize::MAX);
-        let stored = || self.stored_changes(request, pin, deadline);
+        let stored = || self.stored_changes(request, pin, allowance);
         // The cache outlives a compaction, also one that overtakes this read.
         if self.event_cache.reaches(request.after)
             && request.after >= self.applied().oldest_revision
@@ -216,13 +234,12 @@ impl StateReader {
         request: &WatchRequest,
         skips_max: usize,
     ) -> Option<(Vec<Change>, u64)> {
-        let WatchRequest { ranges, after, previous, .. } = request;
-        let (mut changes, upto) =
-            self.event_cache.after(*after, ranges, self.page_bytes_max, skips_max)?;
-        if !previous {
-            changes.iter_mut().for_each(|change| change.previous = None);
-        }
-        Some((changes, upto))
+        self.event_cache.after(request, self.event_page_bytes(), skips_max)
+    }
+
+    /// Returns the limit on the memory of a page, unless it is a single revision.
+    pub(super) fn event_page_bytes(&self) -> usize {
+        self.page_bytes_max.min(PAGE_BYTES_MAX)
     }
 
     /// Visits the changes to all keys after a revision, and returns whether the cache has them all. `visit` delays the
@@ -248,7 +265,7 @@ impl StateReader {
         &self,
         request: &WatchRequest,
         pin: Option<&HistoryPin>,
-        deadline: Option<Instant>,
+        allowance: Allowance<'_>,
     ) -> Result<(Vec<Change>, u64), Fault> {
         let after = request.after;
         let (newest, current) = self.newest();
@@ -256,9 +273,12 @@ impl StateReader {
             return Ok((Vec::new(), after));
         }
         let base = self.base_of(after, pin, (&newest, current))?;
-        let (changes, upto) = match self.backlog_page(&base, request, current)? {
-            Some(page) => page,
-            None => self.scan_page(&base, request, current, deadline)?,
+        let (changes, upto) = if self.known_sizes.get(request, after + 1).is_some() {
+            (self.large_revision(&base, request, after + 1, allowance)?, after + 1)
+        } else if let Some(page) = self.backlog_page(&base, request, current, allowance)? {
+            page
+        } else {
+            self.scan_page(&base, request, current, allowance)?
         };
         if upto < current {
             self.pause_backlog(&request.ranges, upto);
@@ -272,15 +292,19 @@ impl StateReader {
         base: &HistoryPin,
         request: &WatchRequest,
         current: u64,
-        deadline: Option<Instant>,
+        allowance: Allowance<'_>,
     ) -> Result<(Vec<Change>, u64), Fault> {
         let after = request.after;
         let per_read = REVISIONS_PER_READ.get() as u64;
         let is_long = current - after > per_read && !self.is_narrow(request);
         let mut upto = if is_long { after + per_read } else { current };
         let mut events = loop {
-            match self.scan(&self.advance(base, upto)?, request, upto - after == 1, deadline)? {
+            let (view, is_one_revision) = (self.advance(base, upto)?, upto - after == 1);
+            match self.scan(&view, request, is_one_revision, allowance.deadline)? {
                 Some(events) => break events,
+                None if is_one_revision => {
+                    return Ok((self.large_revision(base, request, upto, allowance)?, upto));
+                }
                 None if has_single_keys(request) => upto = after + (upto - after) / 2,
                 // A range with few keys may still have had many.
                 None => upto = after + per_read.min((upto - after) / 2),
@@ -293,7 +317,7 @@ impl StateReader {
                 break;
             }
         }
-        Ok(page.finish())
+        page.finish(allowance)
     }
 
     /// Returns the state from which the events after a revision are read.
@@ -329,7 +353,8 @@ impl StateReader {
         pin.view.advance(DATA, SequenceNumber(revision)).map_err(|error| self.storage(&error))
     }
 
-    /// Returns the requested events up to the revision of `view`, or `None` if they exceed a page and can be split.
+    /// Returns the requested events up to the revision of `view`, or `None` if they exceed a page and can be split, or need
+    /// a reservation.
     fn scan(
         &self,
         view: &View,
@@ -339,7 +364,7 @@ impl StateReader {
     ) -> Result<Option<Vec<Stored>>, Fault> {
         let from = request.after + 1;
         let failed = |error: Error| self.history_error(from, &error);
-        let (mut stored, mut bytes) = (Vec::new(), 0);
+        let (mut stored, mut data, mut memory) = (Vec::new(), 0, 0);
         for range in &request.ranges {
             if range.is_empty() {
                 continue;
@@ -353,13 +378,17 @@ impl StateReader {
                 let revision = versions.sequence().0;
                 let row = versions.value_bytes().map(|row| Row::decode(&row, revision));
                 let row = row.transpose().map_err(|error| self.storage(&error))?;
-                bytes += key.len() + row.as_ref().map_or(0, |row| row.value.len());
-                if bytes > self.page_bytes_max && !is_one_revision {
+                // Many small events may make a few pages, because a second scan would cost more than the surplus.
+                data += key.len() + row.as_ref().map_or(0, |row| row.value.len());
+                let event = Stored::new(revision, key, row);
+                memory += event_bytes(event.change());
+                if memory > UNRESERVED_BYTES.get()
+                    || data > self.event_page_bytes() && !is_one_revision
+                {
                     return Ok(None);
                 }
-                self.check_revision_size(bytes)?;
                 self.check_deadline(deadline, stored.len() as u64 + 1)?;
-                stored.push(Stored::new(revision, key, row));
+                stored.push(event);
                 is_valid = versions.next().map_err(failed)?;
             }
         }
@@ -371,19 +400,5 @@ impl StateReader {
             return Fault::Compacted { requested: from, oldest: *floor };
         }
         self.storage(error)
-    }
-
-    /// A revision is never split, so its events must fit in one response.
-    pub(super) fn check_revision_size(&self, bytes: usize) -> Result<(), Fault> {
-        if bytes <= REVISION_BYTES_MAX {
-            return Ok(());
-        }
-        Err(Fault::TooLarge {
-            node: self.node,
-            what: "what one revision has changed".to_owned(),
-            size: bytes as u64,
-            limit: REVISION_BYTES_MAX as u64,
-            setting: "fixed".to_owned(),
-        })
     }
 }

@@ -10,6 +10,7 @@ mod event_page;
 pub(crate) mod events;
 pub(crate) mod export;
 mod external_sort;
+mod large_revision;
 pub(crate) mod leases;
 mod limits;
 mod locks;

@@ -39,7 +39,7 @@ use crate::{
     },
     read::{
         backlog::Backlog, delete_prefetch::Listings, event_cache::EventCache, events::HistoryPin,
-        external_sort::Sorter, leases::LeaseView, response_size,
+        external_sort::Sorter, large_revision::KnownSizes, leases::LeaseView, response_size,
     },
 };
 
@@ -85,6 +85,7 @@ pub struct StateReader {
     /// Whether the compacted history that backups hold is readable.
     reads_held: bool,
     pub(super) backlog: Arc<Backlog>,
+    pub(super) known_sizes: Arc<KnownSizes>,
     disk_reserve: Arc<AtomicU64>,
 }
 
@@ -177,6 +178,7 @@ impl StateReader {
             stored_ages: Arc::default(),
             reads_held: false,
             backlog: Arc::default(),
+            known_sizes: Arc::default(),
             disk_reserve: Arc::default(),
         }
     }

@@ -23,6 +23,16 @@ pub(crate) const fn item_bytes(key: &[u8], value: &[u8]) -> usize {
     key.len() + value.len() + ITEM_OVERHEAD_BYTES
 }
 
+/// The fixed cost of a watch event.
+pub(crate) const EVENT_BYTES: usize = size_of::<Change>();
+
+/// Returns the memory of a watch event. It exceeds the size of the event in protobuf.
+#[must_use]
+pub fn event_bytes(change: &Change) -> usize {
+    let items = change.now.iter().chain(&change.previous);
+    EVENT_BYTES + change.key.len() + items.map(|it| item_bytes(&it.key, &it.value)).sum::<usize>()
+}
+
 /// Returns the size of the response to a read that has been measured.
 pub(crate) const fn extent_bytes(extent: Extent) -> usize {
     extent.bytes + extent.items * ITEM_OVERHEAD_BYTES
@@ -91,7 +101,7 @@ pub fn memory_bytes(response: &Response) -> usize {
         Response::Page { items, .. } | Response::Admin(AdminResponse::LockKeys(items)) => {
             items.len() * size_of::<KeyValue>()
         }
-        Response::Changes { changes, .. } => changes.len() * size_of::<Change>(),
+        Response::Changes { changes, .. } => return changes.iter().map(event_bytes).sum(),
         Response::Admin(AdminResponse::Leases(leases)) => leases.len() * size_of::<LeaseStatus>(),
         Response::Admin(AdminResponse::Space(page)) => page
             .prefixes

@@ -1,11 +1,11 @@
 //! Watch events are the same from the cache and from history, and survive a compaction.
 
-use std::assert_matches;
+use std::{assert_matches, cell::Cell};
 
 use lsm_store::{Store, perf};
 
 use super::*;
-use crate::{Reads, read::events::HistoryPin};
+use crate::{Reads, ResponseAccount, read::events::HistoryPin, response_size::memory_bytes};
 
 fn request(after: u64) -> WatchRequest {
     let ranges = vec![KeyRange { start: Bytes::new(), end: None }];
@@ -64,6 +64,12 @@ fn keys(changes: &[Change]) -> String {
     changes.iter().map(|change| String::from_utf8_lossy(&change.key)).collect()
 }
 
+fn with_pages_of_several_events(applier: &Applier) -> StateReader {
+    let mut reader = applier.reader();
+    reader.page_bytes_max = 2_000;
+    reader
+}
+
 fn drop_compacted_versions(applier: &mut Applier, store: &Store) {
     applier.handle::<()>(ApplyJob::Flush);
     store.compact_all().unwrap();
@@ -106,7 +112,7 @@ fn watch_far_behind_in_the_cache_gets_its_events_without_a_long_inline_scan() {
     log.extend(std::iter::repeat_with(others).take(10));
     log.extend([put("b"), put("a/1"), untagged(WriteOperation::Compact { revision: 14 })]);
     let mut applier = open(&MemVfs::new(1), 1, 1 << 20);
-    let reader = applier.reader();
+    let reader = with_pages_of_several_events(&applier);
     reader.changes(&request(1)).unwrap();
     apply(&mut applier, &log[..13], 1, 13).unwrap();
 
@@ -130,7 +136,7 @@ fn changes_from_the_memtables_equal_those_of_a_blocking_read_and_need_no_io() {
         let has_blobs = seed % 4 == 0;
         let mut applier =
             if has_blobs { open_separated } else { open }(&MemVfs::new(seed), 1, 1 << 20);
-        let reader = applier.reader();
+        let reader = with_pages_of_several_events(&applier);
         for logged in &log {
             let (index, revision) = (applier.applied().index.0, applier.applied().revision);
             let revision = revision.saturating_sub(generator.rng.below(8)).max(1);
@@ -336,4 +342,72 @@ fn catching_up_scans_the_history_once() {
         assert!(reader.changes(&request(1)).is_err(), "a scan needs the table");
     };
     assert_eq!(catch_up(&ranges, 2_000, &destroy_the_history), scanned);
+}
+
+/// Grants up to `free` bytes.
+#[derive(Default)]
+struct FixedAccount {
+    free: usize,
+    deferred: Cell<usize>,
+}
+
+impl ResponseAccount for FixedAccount {
+    fn reserve(&self, bytes: usize) -> bool {
+        bytes <= self.free
+    }
+
+    fn defer(&self, bytes: usize) {
+        self.deferred.set(bytes);
+    }
+}
+
+/// Returns an applier whose revisions from 2 on each put `keys` new keys.
+fn with_tiny_keys(revisions: u64, keys: usize) -> (Applier, Vec<Logged>) {
+    let log = Vec::from_iter((0..revisions).map(|revision| {
+        let put = |number| TransactionOperation::Put {
+            key: format!("{revision}/{number}").into(),
+            value: "v".into(),
+            lease: 0,
+            return_previous: false,
+        };
+        let then = (0..keys).map(put).collect();
+        untagged(WriteOperation::Transaction(Transaction { then, ..Transaction::default() }))
+    }));
+    let mut applier = open_with(&MemVfs::new(1), 1, 16 << 20, &Limits::default());
+    apply(&mut applier, &log, 1, revisions).unwrap();
+    (applier, log)
+}
+
+#[test]
+fn page_of_tiny_events_counts_their_fixed_cost() {
+    let reader = with_tiny_keys(100, 100).0.reader();
+    let page = reader.changes(&request(1)).unwrap();
+    assert!((900_000..=1 << 20).contains(&memory_bytes(&page)), "{}", memory_bytes(&page));
+    assert_eq!(events(&reader, 1, None).unwrap().len(), 10_000);
+}
+
+#[test]
+fn large_revision_is_reserved_before_it_is_built() {
+    let (mut applier, mut log) = with_tiny_keys(4, 5_000);
+    let (reader, range) = (applier.reader(), KeyRange::prefix(""));
+    log.push(untagged(WriteOperation::DeleteRange { range }));
+    apply(&mut applier, &log, 5, 1).unwrap();
+    drop_compacted_versions(&mut applier, &reader.engine());
+    let read = |free| {
+        let budget = FixedAccount { free, ..FixedAccount::default() };
+        reader.clear_caches();
+        let (result, cost) = perf::measure(|| {
+            Reads(&reader).changes_on_account(&request(5), None, None, &budget, usize::MAX)
+        });
+        (result, budget.deferred.get(), cost.blocks_read)
+    };
+    let (Err(_), without_values, 1..) = read(0) else { panic!("there is no memory") };
+    assert!(without_values > 20_000 * size_of::<Change>());
+    let (Err(_), all, _) = read(without_values) else { panic!("the previous values need more") };
+    assert!(matches!(read(all - 1), (Err(_), needed, 0) if needed == all), "the size is known");
+    let (Ok(response), 0, _) = read(all) else { panic!("it has what it asked for") };
+    assert_eq!(memory_bytes(&response), all);
+    let Response::Changes { revision: 6, changes } = response else { panic!("another revision") };
+    assert_eq!(changes.iter().filter(|it| it.previous.is_some()).count(), 20_000);
+    assert!(changes.is_sorted_by_key(|it| &it.key));
 }

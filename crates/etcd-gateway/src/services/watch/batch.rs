@@ -1,15 +1,15 @@
 //! [`EventBatch`]: turns the events that some watches share into a response for each, according to its options.
 
-use std::iter;
+use std::{iter, sync::Arc};
 
-use etcd_wire::messages::{
-    Event, EventType, FilterType, KeyValue, ResponseHeader, WatchCreateRequest, WatchResponse,
-};
+use etcd_wire::messages::{FilterType, ResponseHeader, WatchCreateRequest, WatchResponse};
 use kv_types::{Change, Threshold};
-use prost::Message as _;
 
-use super::multicast::Multicast;
-use crate::{caller::signed, transport::memory::Held};
+use super::{
+    events::{Events, Page},
+    multicast::Multicast,
+};
+use crate::transport::memory::Held;
 
 /// The size above which a response is fragmented, if the client allows it: etcd's request limit plus its overhead.
 const FRAGMENT_BYTES: Threshold = Threshold::new("watch fragment", 2 << 20).at_least(64);
@@ -50,50 +50,27 @@ impl Member {
         }
     }
 
-    pub(super) fn wants(&self, event: &Event) -> bool {
-        let is_wanted = if event.kind == i32::from(EventType::Put) {
-            self.wants_puts
-        } else {
-            self.wants_deletes
-        };
-        is_wanted && revision_of(event) > signed(self.after)
+    pub(super) const fn wants(&self, change: &Change) -> bool {
+        let is_wanted = if change.now.is_some() { self.wants_puts } else { self.wants_deletes };
+        is_wanted && change.revision > self.after
     }
 
     /// Returns whether an event keeps its previous value. Kubernetes relies on the absence of one that only the cache still has.
-    fn sees_previous(&self, event: &Event) -> bool {
-        revision_of(event) > signed(self.compacted)
+    pub(super) const fn sees_previous(&self, change: &Change) -> bool {
+        change.revision > self.compacted
     }
 
-    fn sees_same(&self, other: &Self, events: &[Event]) -> bool {
-        events.iter().all(|it| {
+    fn sees_same(&self, other: &Self, changes: &[Change]) -> bool {
+        changes.iter().all(|it| {
             self.wants(it) == other.wants(it) && self.sees_previous(it) == other.sees_previous(it)
         })
     }
-
-    fn view(&self, event: &Event) -> Event {
-        let prev_kv = event.prev_kv.as_ref().filter(|_| self.sees_previous(event));
-        Event { kind: event.kind, kv: event.kv.clone(), prev_kv: prev_kv.cloned() }
-    }
 }
 
-pub(super) fn event(change: Change) -> Event {
-    let Change { revision, key, now, previous } = change;
-    let kind = i32::from(if now.is_some() { EventType::Put } else { EventType::Delete });
-    let kv = match now {
-        Some(now) => now.into(),
-        None => KeyValue { key, mod_revision: signed(revision), ..KeyValue::default() },
-    };
-    Event { kind, kv: Some(kv), prev_kv: previous.map(Into::into) }
-}
-
-fn revision_of(event: &Event) -> i64 {
-    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
-}
-
-/// A batch of events and the watches that receive it.
+/// A batch of changes and the watches that receive it.
 pub(crate) struct EventBatch {
     pub(super) header: Option<ResponseHeader>,
-    pub(super) events: Vec<Event>,
+    pub(super) changes: Vec<Change>,
     pub(super) recipients: Vec<(i64, Member)>,
     pub(super) memory: Held,
 }
@@ -101,68 +78,93 @@ pub(crate) struct EventBatch {
 impl EventBatch {
     /// Returns the responses for all recipients. They are built lazily, since together they might not fit in memory.
     pub(crate) fn into_responses(self) -> impl Iterator<Item = Multicast> {
-        let Self { header, events, recipients, memory } = self;
+        let Self { header, changes, recipients, memory } = self;
+        let page = Arc::new(Page { changes, _memory: memory });
         let mut recipients = recipients.into_iter().peekable();
-        let responses = iter::from_fn(move || {
-            let _memory = &memory;
-            let (watch_id, member) = recipients.next()?;
-            let response = |events, fragment| {
-                let header = header.clone();
-                Multicast::from(WatchResponse {
-                    header,
-                    watch_id,
-                    fragment,
-                    events,
-                    ..WatchResponse::default()
-                })
-            };
-            let wanted =
-                events.iter().filter(|event| member.wants(event)).map(|it| member.view(it));
-            let (fragments, last) = match member.allows_fragments {
-                true => split(wanted, FRAGMENT_BYTES.get()),
-                false => (Vec::new(), wanted.collect()),
-            };
-            let fragments = Vec::from_iter(fragments.into_iter().map(|it| response(it, true)));
-            let mut last = response(last, false);
-            if fragments.is_empty() {
-                let alike =
-                    iter::from_fn(|| recipients.next_if(|(_, it)| it.sees_same(&member, &events)));
-                last.copy_to(alike.map(|(id, _)| id));
+        // The recipient of the next fragment, and the index of its first change.
+        let mut unfinished = None;
+        iter::from_fn(move || {
+            let ((watch_id, member), start) =
+                unfinished.take().or_else(|| Some((recipients.next()?, 0)))?;
+            let bytes_max = if member.allows_fragments { FRAGMENT_BYTES.get() } else { usize::MAX };
+            let events = Events::take(&page, member, start, bytes_max);
+            unfinished = events.rest().map(|start| ((watch_id, member), start));
+            let (header, fragment) = (header.clone(), unfinished.is_some());
+            let head = WatchResponse { header, watch_id, fragment, ..WatchResponse::default() };
+            let mut response = Multicast::new(head, Some(events));
+            if start == 0 && !fragment {
+                let alike = iter::from_fn(|| {
+                    recipients.next_if(|(_, it)| it.sees_same(&member, &page.changes))
+                });
+                response.copy_to(alike.map(|(id, _)| id));
             }
-            Some(fragments.into_iter().chain([last]))
-        });
-        responses.flatten()
+            Some(response)
+        })
     }
-}
-
-/// Splits events into full fragments and the rest. A part exceeds `bytes_max` only if it holds a single event.
-fn split(events: impl Iterator<Item = Event>, bytes_max: usize) -> (Vec<Vec<Event>>, Vec<Event>) {
-    let (mut full, mut rest, mut bytes) = (Vec::new(), Vec::new(), 0);
-    for event in events {
-        bytes += event.encoded_len();
-        if bytes > bytes_max && !rest.is_empty() {
-            bytes = event.encoded_len();
-            full.push(std::mem::take(&mut rest));
-        }
-        rest.push(event);
-    }
-    (full, rest)
 }
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
+    use etcd_wire::{PREFIX_BYTES, Prefix};
+    use kv_types::KeyValue;
+    use prost::Message as _;
 
     use super::*;
+    use crate::transport::{grpc::Messages as _, memory::STREAM_MESSAGE_BYTES};
 
-    fn put(revision: i64, bytes: usize) -> Event {
-        let kv = KeyValue {
-            key: Bytes::from_static(b"k"),
+    fn put(revision: u64, bytes: usize) -> Change {
+        let now = KeyValue {
+            key: "k".into(),
             value: vec![0; bytes].into(),
+            create_revision: 2,
             mod_revision: revision,
-            ..KeyValue::default()
+            version: 1,
+            lease: 0,
         };
-        Event { kind: 0, kv: Some(kv), prev_kv: None }
+        Change { revision, key: "k".into(), previous: None, now: Some(now) }
+    }
+
+    /// Returns the responses as a client decodes them. They are the same over gRPC and JSON.
+    fn received(multicast: Multicast) -> Vec<WatchResponse> {
+        let json = multicast.clone().into_responses().map(|it| serde_json::to_string(&it).unwrap());
+        let (json, bytes, mut data) = (Vec::from_iter(json), multicast.bytes(), Vec::new());
+        multicast.append_to(&mut data, false);
+        assert!(data.len() <= bytes);
+        let (mut rest, mut responses) = (&data[..], Vec::new());
+        while let Some(Prefix { length, .. }) = Prefix::decode(rest) {
+            let message;
+            (message, rest) = rest[PREFIX_BYTES..].split_at(length);
+            responses.push(WatchResponse::decode(message).unwrap());
+        }
+        assert!(responses.iter().map(|it| serde_json::to_string(it).unwrap()).eq(json));
+        responses
+    }
+
+    #[test]
+    fn copies_differ_only_in_their_id_and_are_bounded() {
+        let member = Member::new(&WatchCreateRequest::default(), 1, 1);
+        let ids = Vec::from_iter([7, 0, i64::MIN, i64::MAX].into_iter().chain(120..200));
+        let recipients = ids.iter().map(|id| (*id, member)).collect();
+        let changes = vec![put(5, 1); 10];
+        let batch = EventBatch { header: None, memory: None, changes, recipients };
+        let multicasts = Vec::from_iter(batch.into_responses());
+        assert!((2..8).contains(&multicasts.len()));
+        assert!(multicasts.iter().all(|it| it.bytes() <= STREAM_MESSAGE_BYTES));
+        let responses = Vec::from_iter(multicasts.into_iter().flat_map(received));
+        assert_eq!(responses[0].events.len(), 10);
+        let copy = |watch_id| WatchResponse { watch_id, ..responses[0].clone() };
+        assert_eq!(responses, Vec::from_iter(ids.into_iter().map(copy)));
+    }
+
+    #[test]
+    fn fragments_of_tiny_events_count_their_framing() {
+        let request = WatchCreateRequest { fragment: true, ..WatchCreateRequest::default() };
+        let delete = Change { revision: 5, key: "k".into(), now: None, previous: None };
+        let (changes, recipients) = (vec![delete; 200_000], vec![(1, Member::new(&request, 1, 1))]);
+        let batch = EventBatch { header: None, memory: None, changes, recipients };
+        let parts = Vec::from_iter(batch.into_responses().map(|it| (it.bytes(), it.event_count())));
+        assert!(parts.iter().all(|(bytes, _)| *bytes < FRAGMENT_BYTES.get() + 100), "{parts:?}");
+        assert_eq!(parts.iter().map(|(_, count)| count).sum::<usize>(), 200_000);
     }
 
     #[test]
@@ -171,9 +173,9 @@ mod tests {
         let members = positions.map(|(after, compacted)| {
             Member::new(&WatchCreateRequest::default(), after, compacted)
         });
-        let (events, recipients) = (vec![put(5, 1), put(6, 1)], (0..).zip(members).collect());
-        let batch = EventBatch { header: None, memory: None, events, recipients };
-        let ids = |it: Multicast| Vec::from_iter(it.into_responses().map(|it| it.watch_id));
+        let (changes, recipients) = (vec![put(5, 1), put(6, 1)], (0..).zip(members).collect());
+        let batch = EventBatch { header: None, memory: None, changes, recipients };
+        let ids = |it: Multicast| Vec::from_iter(received(it).iter().map(|it| it.watch_id));
         assert_eq!(
             Vec::from_iter(batch.into_responses().map(ids)),
             [vec![0, 1], vec![2], vec![3, 4]]
@@ -189,10 +191,10 @@ mod tests {
         let batch = EventBatch {
             header: None,
             memory: None,
-            events: vec![put(5, 1 << 20), put(6, 900 << 10), put(7, 1 << 20), put(8, 3 << 20)],
+            changes: vec![put(5, 1 << 20), put(6, 900 << 10), put(7, 1 << 20), put(8, 3 << 20)],
             recipients: vec![member(1, 6, all), member(2, 4, parts), member(3, 4, deletes)],
         };
-        let sent = batch.into_responses().flat_map(Multicast::into_responses).map(|response| {
+        let sent = batch.into_responses().flat_map(received).map(|response| {
             let revisions =
                 response.events.iter().filter_map(|it| it.kv.as_ref()).map(|it| it.mod_revision);
             (response.watch_id, revisions.collect::<Vec<_>>(), response.fragment)

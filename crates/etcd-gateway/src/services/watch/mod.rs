@@ -8,6 +8,7 @@
 //! duplicated.
 
 mod batch;
+mod events;
 mod invalid_token;
 mod multicast;
 mod requests;
@@ -164,11 +165,10 @@ impl Watches {
     async fn deliver(&mut self, update: Update) -> Result<(), Disconnected> {
         match update {
             Update::Changes { watches, changes, revision, memory } => {
-                let events = Vec::from_iter(changes.into_iter().map(batch::event));
                 let recipient = |id| {
                     let member = self.subscription.get_mut(id)?;
                     member.activity = match member.activity {
-                        _ if events.iter().any(|event| member.wants(event)) => Activity::Events,
+                        _ if changes.iter().any(|change| member.wants(change)) => Activity::Events,
                         Activity::Overdue => Activity::Nothing,
                         Activity::Events | Activity::Nothing => return None,
                     };
@@ -179,7 +179,7 @@ impl Watches {
                     return Ok(());
                 }
                 let (header, memory) = (self.caller.header(revision), self.holdings.hold(memory));
-                self.send(Outgoing::Batch(EventBatch { header, events, recipients, memory })).await
+                self.send(Outgoing::Batch(EventBatch { header, changes, recipients, memory })).await
             }
             Update::Ended(watches, error) => Box::pin(self.end(watches, &error)).await,
             Update::Synced(revision) => Box::pin(self.send_progress(revision)).await,
