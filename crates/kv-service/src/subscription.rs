@@ -380,7 +380,7 @@ impl<T> Subscription<T> {
         let (service, ctx) = (Arc::clone(&self.service), self.ctx.clone());
         let (request, hold) = (group.request.clone(), group.hold.clone());
         let read = kv_runtime::spawn_in(&mut self.reads, async move {
-            let result = service.watch(&ctx, request, hold).await;
+            let result = service.read_page(&ctx, request, hold).await;
             if result.as_ref().is_err_and(|error| !is_final(error)) {
                 sleep(RETRY_DELAY).await;
             }

@@ -30,6 +30,8 @@ use kv_node::{
 
 /// The time that a read of history may take beyond the timeout of its request.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// The further time for a read of a stream that has timed out once.
+const SLOW_READ_TIME: Duration = Duration::from_secs(30);
 /// The memory of a range beyond its keys.
 const RANGE_BYTES: usize = 256;
 
@@ -120,6 +122,23 @@ impl Service {
         hold: Option<Hold>,
     ) -> Result<(Response, Charge), Fault> {
         let result = self.next_changes(ctx, request, hold, Instant::now()).await;
+        self.record_watch(ctx, result.as_ref().map(|(response, _)| response));
+        result
+    }
+
+    /// Like [`watch`](Self::watch), for a stream. A revision is read as a whole, so if that takes too long once, retries with the same
+    /// timeout would never get past it.
+    pub(super) async fn read_page(
+        &self,
+        ctx: &RequestContext,
+        request: WatchRequest,
+        hold: Option<Hold>,
+    ) -> Result<(Response, Charge), Fault> {
+        let mut result =
+            self.next_changes(ctx, request.clone(), hold.clone(), Instant::now()).await;
+        if matches!(result, Err(Fault::Timeout { .. })) {
+            result = self.next_changes(ctx, request, hold, Instant::now() + SLOW_READ_TIME).await;
+        }
         self.record_watch(ctx, result.as_ref().map(|(response, _)| response));
         result
     }
