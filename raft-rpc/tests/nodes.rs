@@ -263,9 +263,9 @@ fn messages_of_version_13_match_golden_bytes() {
     add(&mut found, LeaderResponse::Read(Ok(reads)));
     add(&mut found, LeaderRequest::Access {});
     add(&mut found, LeaderResponse::Access("x".into()));
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/v13.txt");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/v13.txt");
     if std::env::var_os("BLESS").is_some() {
-        std::fs::write(&path, &found).unwrap();
+        std::fs::write(path, &found).unwrap();
     }
     assert_eq!(found, std::fs::read_to_string(path).unwrap());
 }

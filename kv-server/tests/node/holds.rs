@@ -35,7 +35,7 @@ async fn write(kv: &Client, count: usize) -> bool {
     let value = value(VALUE_BYTES);
     for number in 0..count {
         if let Err(error) = kv.put(format!("k/{}", number % KEYS), value.clone()).await {
-            assert_eq!(error.kind(), ErrorKind::NoSpace);
+            assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}");
             return false;
         }
     }

@@ -41,7 +41,7 @@ fn keeps_history(config: (usize, Duration), chosen: Option<usize>, history: usiz
         let first = fill(cluster, history).await;
         sleep(2 * MINUTE).await;
         let is_kept = is_readable(&cluster.client(), first).await;
-        assert_eq!(cluster.log(1).contains(REPORT), !is_kept);
+        assert_eq!(cluster.log(1).contains(REPORT), !is_kept, "only a loss is reported");
         is_kept
     })
 }
@@ -87,7 +87,7 @@ fn short_disk_shortens_only_a_default_time_and_only_if_that_frees_enough() {
             sleep(MINUTE).await;
             assert_eq!(is_readable(&kv, first).await, is_kept, "{has_time}, {value_bytes}");
             assert!(is_readable(&kv, first + 30).await, "the last ten revisions stay");
-            assert_eq!(cluster.log(1).contains(REPORT), !is_kept);
+            assert_eq!(cluster.log(1).contains(REPORT), !is_kept, "only a loss is reported");
         });
     }
 }
