@@ -104,10 +104,19 @@ impl RequestMemory {
 
     /// Waits until `bytes` are free, in order of arrival, and reserves them.
     pub async fn reserve(&self, bytes: usize) -> Reservation {
+        self.reserve_or_overdraw(bytes, || false).await
+    }
+
+    /// Like [`reserve`](Self::reserve), but takes them from this share alone if, once it has them, the whole budget `is_blocked`.
+    pub async fn reserve_or_overdraw(
+        &self,
+        bytes: usize,
+        is_blocked: impl FnOnce() -> bool,
+    ) -> Reservation {
         let units = self.units_of(bytes);
         // The semaphores are never closed.
         let own = Arc::clone(&self.free).acquire_many_owned(units).await.ok();
-        let parent = match self.parent.clone() {
+        let parent = match self.parent.clone().filter(|_| !is_blocked()) {
             Some(parent) => parent.acquire_many_owned(units).await.ok(),
             None => None,
         };

@@ -6,7 +6,7 @@
 //! # Invariants
 //! 1. A message that waits holds nothing of the share that it waits for, so messages cannot wait for each other.
 //! 2. What it has received, and what flow control still lets its sender send, is charged meanwhile. If that fails, it is rejected.
-//! 3. A sender that stalls keeps only the memory of what it has sent.
+//! 3. A sender that stalls, or is slow while others wait, keeps only the memory of what it has sent.
 //! 4. A small message never waits.
 
 use std::{pin::pin, time::Duration};
@@ -20,6 +20,8 @@ use super::memory::{MemoryBudget, MemoryUse};
 /// A message earns its reservation by sending this much, and keeps it by sending as much again in each [`PROGRESS_TIME`].
 const PROGRESS_BYTES: usize = 16 << 10;
 const PROGRESS_TIME: Duration = Duration::from_secs(1);
+/// While others wait, it keeps the reservation only if it will be complete within this many of those periods.
+const PERIODS_LEFT_MAX: usize = 8;
 /// The most memory that a small message takes.
 const SMALL_BYTES: usize = 2 * MemoryBudget::SMALL;
 /// A message may wait for this long, whatever the timeout of its request. A client with an earlier deadline cancels the call.
@@ -86,14 +88,19 @@ impl BodyMemory {
                 Err(_) if Some(until) == deadline => {
                     return Err(Fault::Timeout { node: budget.node() });
                 }
-                Err(_) => self.check_progress(budget, received),
+                Err(_) => self.check_progress(budget, received, expected),
             }
         }
     }
 
     /// Gives up the reservation of a sender that has stalled, provided that what it has sent can be charged as waiting.
-    fn check_progress(&mut self, budget: &MemoryBudget, received: usize) {
-        let is_stalled = received < self.progress.0 + PROGRESS_BYTES;
+    fn check_progress(&mut self, budget: &MemoryBudget, received: usize, expected: usize) {
+        let (sent, share) =
+            (received.saturating_sub(self.progress.0), budget.share(MemoryUse::Bodies));
+        // A message that waits takes whatever is free.
+        let others_wait = share.used() == share.capacity() as u64;
+        let is_stalled = sent < PROGRESS_BYTES
+            || others_wait && expected.saturating_sub(received) > sent * PERIODS_LEFT_MAX;
         self.progress = (received, Some(Instant::now()));
         if is_stalled && self.charge_waiting(budget, received).is_ok() {
             (self.large, self.progress.1) = (Reservation::default(), None);
@@ -143,8 +150,10 @@ impl BodyMemory {
             self.charge_waiting(budget, held)?;
             (self.small, self.large) = Default::default();
             let (begun, left) = (Instant::now(), self.wait_max.saturating_sub(self.waited));
+            // A response that waits takes all free memory, and may need that of the waiting messages too. They must not wait for it.
+            let reserved = share.reserve_or_overdraw(needed, || budget.is_contended());
             // Boxed, to keep the futures of small calls small.
-            let reserved = Box::pin(timeout(left, share.reserve(needed))).await;
+            let reserved = Box::pin(timeout(left, reserved)).await;
             self.large = reserved.map_err(|_elapsed| Overload::RequestMemory.at(budget.node()))?;
             self.waited += begun.elapsed();
         }
@@ -237,6 +246,31 @@ mod tests {
         let budget = budget();
         let _memory = upload(&budget, 3 * PROGRESS_TIME).await.unwrap();
         assert_eq!(budget.total().used(), 2 * MIB as u64);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_senders_make_way_for_a_fast_one() {
+        let (budget, begun) = (budget(), Instant::now());
+        let slow = (0..4).map(|_| upload(&budget, PROGRESS_TIME / 3).map(|it| it.is_ok()));
+        let fast = async {
+            sleep(PROGRESS_TIME).await;
+            upload(&budget, Duration::from_millis(1)).await.unwrap();
+            assert!(begun.elapsed() < 3 * PROGRESS_TIME);
+        };
+        assert_eq!(tokio::join!(join_all(slow), fast).0, [true; 4]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_uploads_and_a_large_response_do_not_block_each_other() {
+        let (budget, begun) = (budget(), Instant::now());
+        let uploads =
+            (0..80).map(|_| upload(&budget, Duration::from_millis(1)).map(|it| it.is_ok()));
+        let response = async {
+            sleep(Duration::from_millis(10)).await;
+            drop(budget.reserve_response(26 * MIB).await);
+        };
+        assert_eq!(tokio::join!(join_all(uploads), response).0, [true; 80]);
+        assert!(begun.elapsed() < WAIT_MIN / 10);
     }
 
     #[tokio::test(start_paused = true)]
