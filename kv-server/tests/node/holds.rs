@@ -210,6 +210,23 @@ fn lagging_watch_survives_a_compaction_of_a_nearly_full_store() {
 }
 
 #[test]
+fn snapshot_download_survives_a_compaction_of_a_store_that_still_accepts_writes() {
+    with_quota(async |cluster| {
+        let kv = cluster.client();
+        fill_for_download(&kv).await;
+        let mut chunks = download(cluster).await;
+        while used(cluster) < QUOTA / 100 * 96 {
+            let key = format!("more/{}", kv.revision().await.unwrap());
+            kv.put(key, value(VALUE_BYTES / 4)).await.unwrap();
+        }
+        compact(&kv).await;
+        sleep(HOLD_TIME / 10).await;
+        while chunks.next().await.unwrap().is_some() {}
+        assert!(!cluster.log(1).contains("revoked a hold"));
+    });
+}
+
+#[test]
 fn snapshot_download_may_be_slow_but_must_not_stall() {
     Setup::nodes(1).run(async |cluster| {
         let kv = cluster.client();

@@ -54,6 +54,24 @@ fn default_number_of_revisions_yields_only_if_that_frees_enough() {
 }
 
 #[test]
+fn default_retention_keeps_a_store_writable_whose_live_data_is_close_to_the_quota() {
+    let setup = Setup::nodes(1).configure(|it| it.history.time = MINUTE / 6);
+    setup.operate(|it| it.quota_bytes = QUOTA).run(async |cluster| {
+        let kv = cluster.client();
+        fill(cluster, 0).await;
+        while !cluster.parts(1).capacity.usage().exceeds(95) {
+            let key = format!("more/{}", kv.revision().await.unwrap());
+            kv.put(key, value(VALUE_BYTES / 2)).await.unwrap();
+        }
+        // A tenth of the quota in all.
+        for _ in 0..200 {
+            kv.put("key", value(2 << 10)).await.unwrap();
+            sleep(MINUTE / 30).await;
+        }
+    });
+}
+
+#[test]
 fn chosen_number_of_revisions_outlasts_a_full_quota() {
     assert!(keeps_history((100_000, MINUTE), Some(100_000), 40));
     assert!(keeps_history((1_000, Duration::ZERO), Some(1_000), 40), "etcd's mode `revision`");

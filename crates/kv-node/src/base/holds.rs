@@ -140,12 +140,13 @@ impl HistoryHolds {
         self.state.engine().floor(DATA).0
     }
 
-    /// Revokes the holds that are due, and returns those of them that kept compacted history.
-    pub(crate) fn revoke(&self, is_short_of_space: bool) -> Vec<Terms> {
+    /// Revokes the holds that are due, and returns those of them that kept compacted history. `must_yield` selects the
+    /// purposes that space is too short for.
+    pub(crate) fn revoke(&self, must_yield: impl Fn(Purpose) -> bool) -> Vec<Terms> {
         let (now, floor) = (Instant::now(), self.floor());
         let is_due = |Entry { terms, expires_at, .. }: &Entry| {
             expires_at.is_some_and(|at| at <= now)
-                || is_short_of_space && terms.revision < floor && terms.since + GRACE <= now
+                || must_yield(terms.purpose) && terms.revision < floor && terms.since + GRACE <= now
         };
         let revoked = Vec::from_iter(self.table.lock().entries.extract_if(.., |_, it| is_due(it)));
         if !revoked.is_empty() {

@@ -166,7 +166,12 @@ impl Capacity {
 
     /// Returns whether writes are rejected for lack of space, or are close to it.
     pub(crate) fn is_tight(&self) -> bool {
-        self.urgency_of_usage() == Urgency::Full || self.usage().exceeds(RESUME_PERCENT)
+        self.is_full() || self.usage().exceeds(RESUME_PERCENT)
+    }
+
+    /// Returns whether writes are rejected for lack of space.
+    pub(crate) fn is_full(&self) -> bool {
+        self.urgency_of_usage() == Urgency::Full
     }
 
     fn urgency_of_usage(&self) -> Urgency {

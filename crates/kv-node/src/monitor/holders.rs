@@ -4,18 +4,26 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::time::sleep;
 
-use crate::{base::holds::Terms, monitor::Monitor};
+use crate::{
+    base::holds::{Purpose, Terms},
+    monitor::Monitor,
+};
 
 const LOG_TARGET: &str = "kv_server::server::capacity";
 
 const INTERVAL: Duration = Duration::from_millis(200);
+/// A snapshot download keeps its hold up to this share of the quota, since a nearly full store needs a backup most.
+const SNAPSHOT_PERCENT: u64 = 98;
 
 /// Revokes the holds that have expired, or that keep space which the node needs.
 pub(crate) async fn revoke_holds(monitor: Arc<Monitor>) {
     loop {
         sleep(INTERVAL).await;
-        let is_short = monitor.capacity.is_tight();
-        let revoked = monitor.holds.revoke(is_short);
+        let capacity = &monitor.capacity;
+        let is_short = capacity.is_tight();
+        let is_critical = capacity.is_full() || capacity.usage().exceeds(SNAPSHOT_PERCENT);
+        let revoked =
+            monitor.holds.revoke(|it| if it == Purpose::Snapshot { is_critical } else { is_short });
         let by_client = BTreeMap::from_iter(revoked.iter().map(|it| ((it.client, it.purpose), it)));
         for terms in by_client.into_values() {
             let (node, holder) = (monitor.local.node(), monitor.describe_hold(terms));

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_replica::RESUME_PERCENT;
+use kv_replica::{RESUME_PERCENT, Usage};
 use kv_state::{Reads, access::Rules, command};
 use kv_telemetry::holds::Holds;
 use tokio::{
@@ -19,6 +19,8 @@ const LOG_TARGET: &str = "kv_server::server::capacity";
 
 /// A measurement visits every version. The next one waits this many times as long as it took, and at least `REST_MIN`.
 const REST_FACTOR: u32 = 30;
+/// The factor while writes are rejected.
+const URGENT_REST_FACTOR: u32 = 3;
 const REST_MIN: Duration = Duration::from_secs(5);
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A full disk accepts writes again once it has regained its reserve divided by this number.
@@ -51,8 +53,10 @@ pub(super) struct Remedies {
 impl Remedies {
     /// Starts to measure the remedies that the current shortage allows.
     pub(super) fn consider(&self, monitor: &Arc<Monitor>, holds: &Holds<'_>) {
-        // Less would not take a full store to the point at which writes resume.
-        let for_quota = (holds.usage.quota / 100 * (100 - RESUME_PERCENT)).max(1);
+        // The margin by which writes resume. Closer to the quota, waiting for that much history would stop them.
+        let Usage { used, quota, .. } = holds.usage;
+        let margin = quota / 100 * (100 - RESUME_PERCENT);
+        let for_quota = (quota.saturating_sub(used) / 2).clamp(margin / 10, margin).max(1);
         let for_disk = (holds.reserve / RESERVE_DIVISOR).max(1);
         let (relief, oldest) =
             (*monitor.capacity.relief.lock(), monitor.gate.applied().oldest_revision);
@@ -96,11 +100,19 @@ fn start(turn: &Arc<Mutex<()>>, monitor: &Arc<Monitor>, candidates: Vec<Candidat
                 break;
             }
         }
-        let lifecycle = Arc::clone(&monitor.local.lifecycle);
+        let (lifecycle, capacity) =
+            (Arc::clone(&monitor.local.lifecycle), Arc::clone(&monitor.capacity));
         drop(monitor);
+        let rest = async {
+            let until = Instant::now() + measuring * REST_FACTOR;
+            sleep(REST_MIN.max(measuring * URGENT_REST_FACTOR)).await;
+            while Instant::now() < until && !capacity.is_full() {
+                sleep(REST_MIN).await;
+            }
+        };
         kv_runtime::select! {
             () = lifecycle.winding_down() => {}
-            () = sleep(REST_MIN.max(measuring * REST_FACTOR)) => {}
+            () = rest => {}
         }
         drop(turn);
     }));
