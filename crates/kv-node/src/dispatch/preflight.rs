@@ -48,7 +48,7 @@ const REPAIR_TIME: Duration = Duration::from_secs(1);
 const REPAIR_POLL: Duration = Duration::from_millis(50);
 
 /// The kind of a command that must be measured.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Kind {
     Revocation,
     Scan,
@@ -63,8 +63,8 @@ pub(crate) struct Preflight {
     queue: Semaphore,
     fast_lane: Arc<Semaphore>,
     slow_lane: Arc<Semaphore>,
-    /// The users whose commands are waiting or being measured.
-    scanners: Mutex<BTreeMap<UserId, Weak<Semaphore>>>,
+    /// The users whose commands are waiting or being measured. A revocation never queues behind a scan.
+    scanners: Mutex<BTreeMap<(UserId, Kind), Weak<Semaphore>>>,
 }
 
 fn user_of(command: &[u8]) -> UserId {
@@ -169,7 +169,7 @@ impl Preflight {
             return Ok(());
         }
         // One user must not occupy all threads of the fast lane.
-        let turn = self.scanner(user).acquire_owned().await;
+        let turn = self.scanner((user, kind)).acquire_owned().await;
         gate.on_scan(user);
         if kind == Kind::Scan {
             gate.pass(user).await;
@@ -178,14 +178,14 @@ impl Preflight {
             return Ok(());
         }
         // Otherwise, the user's commands would gather in the slow lane, beyond the gate.
-        let _turn = gate.delays_others(user).then_some(turn);
+        let _turn = (kind == Kind::Scan && gate.delays_others(user)).then_some(turn);
         let time = deadline.saturating_duration_since(Instant::now());
         let is_measured = self.attempt(&self.slow_lane, command, time, u64::MAX).await?;
         is_measured.then_some(()).ok_or(Fault::Timeout { node: self.local.node() })
     }
 
     /// Returns the semaphore of a user, which lasts while it is in use.
-    fn scanner(&self, user: UserId) -> Arc<Semaphore> {
+    fn scanner(&self, user: (UserId, Kind)) -> Arc<Semaphore> {
         let mut users = self.scanners.lock();
         users.get(&user).and_then(Weak::upgrade).unwrap_or_else(|| {
             users.retain(|_, it| it.strong_count() > 0);
