@@ -63,7 +63,7 @@ pub trait Leader {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Reads {
     /// The responses, in the order of the reads.
-    pub outcomes: Vec<Outcome>,
+    pub outcomes: Vec<Outcome<Response>>,
     /// The applied log index.
     pub index: u64,
     /// The revision at that index.

@@ -12,7 +12,13 @@ use kv_types::{
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::{Op, Service, admit::Pending, call::Call, leases::Renewals, responses::Settled};
+use super::{
+    Op, Service,
+    admit::Pending,
+    call::{Call, HEALTH_KEY},
+    leases::Renewals,
+    responses::Settled,
+};
 
 /// A transaction with more operations is dispatched alone.
 const OPERATIONS_MAX: Threshold = Threshold::new("batched operations", 16);
@@ -66,6 +72,8 @@ pub(super) fn lane(op: &Op) -> Option<Lane> {
         // A batch may wait for a quorum, which these must not depend on.
         _ if op.is_serializable => None,
         Request::Get(get) if get.consistency != Consistency::Linearizable => None,
+        // It is never forwarded.
+        Request::Get(get) if get.key == HEALTH_KEY => None,
         Request::Get(_) => Some(Lane::Reads),
         Request::Write(WriteRequest { operation, .. }) => match operation {
             WriteOperation::Put { .. }

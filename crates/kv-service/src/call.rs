@@ -31,6 +31,8 @@ use kv_node::{
     handle::pending::{Batch, Stage, response_of},
 };
 
+/// The key that `etcdctl endpoint health` reads.
+pub(super) const HEALTH_KEY: &[u8] = b"health";
 /// The number of redirects in a row after which a call waits for this node to learn of a leader.
 const REDIRECTS_MAX: u32 = 2;
 /// The pause before a retry at the same leader, which may just have been unreachable or busy.
@@ -279,6 +281,14 @@ impl<'a> Call<'a> {
     }
 }
 
+/// Returns whether clients send a read to find out whether this node has caught up.
+fn probes_node(protocol: Protocol, request: &ReadRequest) -> bool {
+    match protocol.is_etcd() {
+        true => matches!(request, ReadRequest::Get(get) if get.key == HEALTH_KEY),
+        false => matches!(request, ReadRequest::Members),
+    }
+}
+
 impl Drop for Call<'_> {
     fn drop(&mut self) {
         for (_, pending) in self.open.drain(..) {
@@ -317,12 +327,11 @@ impl Service {
     /// Builds one attempt at a request. A write gets its user, and its origin if it will be audited.
     fn job(&self, pending: &Pending, scope: AuditScope, caller: Caller) -> Job {
         match &pending.action {
-            // Native clients read the members to wait until a node has caught up.
-            Action::Read(ReadRequest::Members) if !pending.ctx.protocol.is_etcd() => {
-                Job::LocalRead(ReadRequest::Members, Arc::clone(&pending.auth))
+            Action::Read(request) if probes_node(pending.ctx.protocol, request) => {
+                Job::LocalRead(request.clone(), Arc::clone(&pending.auth))
             }
             Action::Read(request) => Job::Read(request.clone(), Arc::clone(&pending.auth)),
-            Action::Admin(request) => Job::Admin(request.clone()),
+            Action::Admin(request) => Job::Admin(request.clone(), caller),
             Action::Write { command, return_previous, changes_access, operations, .. } => {
                 let has_level_four = || *self.dispatcher.consensus.level.borrow() >= Level::FOUR;
                 let mut command = match pending.auth.rules() {

@@ -20,6 +20,7 @@ use super::{
     Operation, Protocol, RequestContext, Service,
     admit::{Action, Pending},
     authenticate::CATCH_UP_TIMEOUT,
+    call::HEALTH_KEY,
 };
 
 /// The time that a delayed request keeps for its execution, or a quarter of its timeout if that is less.
@@ -133,7 +134,10 @@ impl Service {
     }
 
     /// Charges a read that is served without being dispatched, and waits for its turn.
-    pub(super) async fn pace_read(
+    ///
+    /// # Errors
+    /// The rate of its user does not admit it in time.
+    pub async fn pace_read(
         &self,
         ctx: &RequestContext,
         operation: Operation,
@@ -214,7 +218,7 @@ impl Service {
 /// Returns the rate that a request counts against, unless it is exempt.
 fn rate_of(operation: Operation, action: &Action) -> Option<Resource> {
     // `etcdctl endpoint health` and kube-apiserver read such a key.
-    let is_probe = |key: &[u8]| key == b"health" || key.ends_with(b"/health");
+    let is_probe = |key: &[u8]| key == HEALTH_KEY || key.ends_with(b"/health");
     match action {
         Action::Write { .. } => (operation != Operation::Session).then_some(Resource::Writes),
         Action::Read(ReadRequest::Get(get)) if is_probe(&get.key) => None,

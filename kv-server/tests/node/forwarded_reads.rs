@@ -100,6 +100,40 @@ fn follower_that_applies_nothing_serves_every_kind_of_read() {
 }
 
 #[test]
+fn health_check_waits_for_the_node_itself_and_holds_up_no_other_read() {
+    Setup::nodes(3).run(async |cluster| {
+        let leader = cluster.leader().await;
+        let etcd = cluster.etcd(other_than(leader)).await;
+        let pause = cluster.process(other_than(leader)).pause(Some("kv-apply"));
+        cluster.client_of(leader).put("key", value(100_000)).await.unwrap();
+        let [health, key] = ["health", "key"]
+            .map(|key| RangeRequest { key: key.into(), ..RangeRequest::default() });
+        let check = || etcd.ask::<RangeResponse>("etcdserverpb.KV/Range", &health);
+        let (checked, found) = tokio::join!(timeout(4 * PROMPT, check()), range(&etcd, key));
+        assert!(checked.is_err() && found.count == 1);
+        drop(pause);
+        promptly(check()).await.unwrap();
+    });
+}
+
+#[test]
+fn burst_of_large_forwarded_reads_waits_for_the_memory_of_the_leader() {
+    Setup::nodes(3).operate(|it| it.client_memory_bytes = 8 << 20).run(async |cluster| {
+        let leader = cluster.leader().await;
+        let _pause = cluster.process(other_than(leader)).pause(Some("kv-apply"));
+        cluster.client_of(leader).put("app/large", value(900_000)).await.unwrap();
+        cluster.network().throttle(&[leader], &[other_than(leader)], 20 << 20);
+        let kv = cluster.client_of(other_than(leader));
+        promptly(kv.get("app/large")).await.unwrap();
+        let counts = join_all((0..40).map(async |_| {
+            let (etcd, request) = (cluster.etcd(other_than(leader)).await, all_of("app"));
+            etcd.ask::<RangeResponse>("etcdserverpb.KV/Range", &request).await.unwrap().count
+        }));
+        assert_eq!(counts.await, [1; 40]);
+    });
+}
+
+#[test]
 fn empty_node_serves_reads_while_it_fetches_the_data() {
     Setup::nodes(1).run(async |cluster| {
         let writer = cluster.client_of(1);

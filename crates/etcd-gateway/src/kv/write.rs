@@ -118,8 +118,11 @@ impl Caller {
     }
 
     pub(crate) async fn compact(&self, request: CompactionRequest) -> GrpcResult<HeaderResponse> {
-        // A compaction through another node may not have been applied here yet.
-        let applied = self.barrier().await?;
+        // A compaction through another node may not have been applied here yet. If this node lags, the write finds that out.
+        let applied = match request.revision > 0 && self.service().forwards_reads() {
+            true => self.view().applied(),
+            false => self.barrier().await?,
+        };
         let (revision, oldest) = (unsigned(request.revision), applied.oldest_revision);
         // If the oldest revision is 1, the store has never been compacted.
         if request.revision == 0 && oldest == 1 {
@@ -137,7 +140,7 @@ impl Caller {
             return Err(errors::compacted());
         }
         // Serializable reads on this node must see it too. It has taken effect, so a failure to catch up is not reported.
-        if self.view().applied().oldest_revision < oldest {
+        if self.view().applied().oldest_revision < oldest && !self.service().is_behind() {
             self.catch_up().await;
         }
         Ok(HeaderResponse { header: self.header(current) })

@@ -10,7 +10,7 @@ use etcd_wire::messages::{
 use futures::{Stream, StreamExt as _, stream};
 use kv_net::when_woken;
 use kv_runtime::entropy;
-use kv_service::Charge;
+use kv_service::{Charge, Operation};
 use kv_state::{LONG_TTL_MS_MAX, TTL_MS_MAX, access::Need, level::Level};
 use kv_types::{
     AdminRequest, AdminResponse, LeaseStatus, Request, Response, Threshold, WriteOperation,
@@ -140,6 +140,8 @@ impl Caller {
             AdminRequest::Leases
         };
         if !request.keys && self.service().forwards_reads() {
+            let paced = self.service().pace_read(&self.ctx, Operation::Lease, self.timeout).await;
+            paced.map_err(|error| self.status(&error))?;
             // A lease that is alive was so before the lookup, and one that has ended stays so.
             let before = self.refresh().await?;
             let found = self.as_node().find_lease(lookup, lease).await?;

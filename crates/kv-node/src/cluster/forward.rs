@@ -117,7 +117,7 @@ impl Forwarder {
 pub(crate) struct ForwardTask {
     writes: Lane,
     renewals: Lane,
-    reads: ReadLane,
+    reads: [ReadLane; 2],
 }
 
 /// The means to connect to a peer that leads.
@@ -151,16 +151,17 @@ impl ForwardTask {
         let max_frame_bytes = max_frame_bytes.max(CLIENT_FRAME_BYTES);
         let options = ConnectOptions { max_frame_bytes, ..ConnectOptions::default() };
         let route = Route { cluster, peer, connector, options };
-        let (reads, read_lane) = ReadLane::new(route.clone());
+        let (reads, read_lanes) = ReadForwarder::new(&route);
         let lane = |queue| Lane { route: route.clone(), batch_bytes_max, queue };
         let task =
-            Self { writes: lane(write_queue), renewals: lane(renewal_queue), reads: read_lane };
+            Self { writes: lane(write_queue), renewals: lane(renewal_queue), reads: read_lanes };
         (Forwarder { writes, renewals, reads }, task)
     }
 
     /// Runs until every [`Forwarder`] is dropped.
     pub(crate) async fn run(self) {
-        tokio::join!(self.writes.run(), self.renewals.run(), self.reads.run());
+        let [lookups, scans] = self.reads;
+        tokio::join!(self.writes.run(), self.renewals.run(), lookups.run(), scans.run());
     }
 }
 

@@ -1,6 +1,6 @@
 //! Forwards the reads of a follower that is slow to apply the log.
 //!
-//! They have a connection of their own, so that neither stalled writes nor renewals share a queue with large responses. The leader
+//! Lookups and scans each have a queue and a connection, so that stalled writes and large responses delay no lookup. The leader
 //! serves them linearizably. This node authorizes and charges each response as if it had read it, after adopting the leader's users and
 //! roles if they are newer than its own.
 //!
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use kv_state::access::LiveAccess;
-use kv_types::{FORWARDED_READS_VERSION, Fault, Outcome, Overload, Success, Threshold};
+use kv_types::{FORWARDED_READS_VERSION, Fault, Outcome, Overload, Response, Threshold};
 use raft_core::{LogIndex, NodeId, codec::decode_membership};
 use raft_rpc::{
     Connection,
@@ -34,9 +34,12 @@ const IN_FLIGHT_MAX: Threshold = Threshold::new("forwarded read calls", 64);
 /// Jobs share a call until it has this many reads.
 const CALL_READS: usize = 256;
 
-/// The sending end of a [`ReadLane`].
+/// The sending ends of two [`ReadLane`]s.
 #[derive(Clone, Debug)]
-pub(crate) struct ReadForwarder(mpsc::Sender<ReadJob>);
+pub(crate) struct ReadForwarder {
+    lookups: mpsc::Sender<ReadJob>,
+    scans: mpsc::Sender<ReadJob>,
+}
 
 impl ClusterHandle {
     /// Returns the route for the reads of this node, if they would wait here and the leader can serve them.
@@ -52,9 +55,17 @@ impl ClusterHandle {
 }
 
 impl ReadForwarder {
+    pub(super) fn new(route: &Route) -> (Self, [ReadLane; 2]) {
+        let (lookups, lookup_queue) = mpsc::channel(QUEUE_JOBS);
+        let (scans, scan_queue) = mpsc::channel(QUEUE_JOBS);
+        let lane = |queue| ReadLane { route: route.clone(), queue };
+        (Self { lookups, scans }, [lookup_queue, scan_queue].map(lane))
+    }
+
     /// Queues the reads of one call to `node`.
     pub(crate) fn send(&self, node: u64, job: ReadJob) {
-        if let Err(rejected) = self.0.try_send(job) {
+        let queue = if job.has_scan() { &self.scans } else { &self.lookups };
+        if let Err(rejected) = queue.try_send(job) {
             rejected.into_inner().fail(&Overload::ReadQueue.at(node));
         }
     }
@@ -76,11 +87,6 @@ struct Session<'a> {
 }
 
 impl ReadLane {
-    pub(super) fn new(route: Route) -> (ReadForwarder, Self) {
-        let (sender, queue) = mpsc::channel(QUEUE_JOBS);
-        (ReadForwarder(sender), Self { route, queue })
-    }
-
     /// Runs until every [`ReadForwarder`] is dropped.
     pub(super) async fn run(mut self) {
         let mut jobs = Vec::new();
@@ -153,7 +159,7 @@ impl Session<'_> {
                 let mut outcomes = outcomes.into_iter().map(|outcome| match outcome {
                     // This node is not, so its client must not be told so.
                     Err(Fault::ShuttingDown { .. }) => Err(unreachable(self.cluster)),
-                    outcome => outcome.and_then(Success::into_response),
+                    outcome => outcome,
                 });
                 for job in jobs {
                     if let Some(unanswered) = job.execute(|_request, _account| outcomes.next()) {
@@ -166,7 +172,7 @@ impl Session<'_> {
     }
 
     /// Makes one call, and records the leader's state before any of its responses is delivered.
-    async fn read(&self, jobs: &[ReadJob]) -> Outcome<Vec<Outcome>> {
+    async fn read(&self, jobs: &[ReadJob]) -> Outcome<Vec<Outcome<Response>>> {
         let reads = || jobs.iter().flat_map(ReadJob::reads);
         let deadline = jobs.iter().map(ReadJob::deadline).max().unwrap_or_else(Instant::now);
         let left = || deadline.saturating_duration_since(Instant::now());

@@ -65,7 +65,7 @@ pub enum Job {
     /// A read that this node must serve itself, because its caller relies on the local state afterwards.
     LocalRead(ReadRequest, Arc<AuthContext>),
     /// An administrative request, for the leader.
-    Admin(AdminRequest),
+    Admin(AdminRequest, Caller),
 }
 
 /// The routes from this node to consensus, the leader and the readers.
@@ -110,8 +110,8 @@ impl Dispatcher {
                     let proposal = Proposal { command, return_previous, waiter };
                     writes.push((claim, Write { proposal, deadline, leader }));
                 }
-                Job::Admin(request) => {
-                    self.administer(batch.slot(index), request, deadline, leader)
+                Job::Admin(request, caller) => {
+                    self.administer(batch.slot(index).of(caller), request, deadline, leader)
                 }
                 Job::Read(request, auth) | Job::LocalRead(request, auth) => {
                     let (consistency, read) =

@@ -247,21 +247,10 @@ impl ConsensusDriver {
         let is_cut_off =
             lag.unconfirmed_for > (2 * local.disk_stall).max(5 * local.election_timeout);
         age.publish(current_at, lag, is_cut_off);
-        if !lag.delays_reads || self.gate.waiting_reads() == 0 {
-            return;
-        }
-        let node = local.node();
-        match self.peers.handle().read_forwarder() {
-            Some(leader) => {
-                self.gate.take_forwardable().into_iter().for_each(|job| leader.send(node, job));
-            }
-            // A leader of release 0.7.0 serves no forwarded reads, so the client has to move on.
-            None if lag.is_behind => {
-                for job in self.gate.take_forwardable() {
-                    job.fail_each(|consistency| age.too_stale(node, consistency));
-                }
-            }
-            None => {}
+        if lag.delays_reads
+            && let Some(leader) = self.peers.handle().read_forwarder()
+        {
+            self.gate.take_forwardable().into_iter().for_each(|job| leader.send(local.node(), job));
         }
     }
 
@@ -310,7 +299,9 @@ impl ConsensusDriver {
                     || self.capacity.is_reclaiming(self.gate.applied().oldest_revision);
                 self.held.propose(now, &mut self.consensus, proposals, timeout, &is_reclaiming);
             }
-            Work::Administer { slot, deadline, .. } if Instant::now() >= deadline => {
+            Work::Administer { slot, deadline, .. }
+                if Instant::now() >= deadline || slot.is_abandoned() =>
+            {
                 slot.fill(Err(Fault::Timeout { node }));
             }
             Work::Administer { request, slot, deadline: _ } => self.administer(request, slot),

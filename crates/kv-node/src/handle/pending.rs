@@ -20,7 +20,7 @@ use std::{
 
 use kv_runtime::invariant;
 use kv_state::{ResponseAccount, response_size::memory_bytes, withheld::withhold};
-use kv_types::{Consistency, Fault, Outcome, Overload, Response, Success};
+use kv_types::{Fault, Outcome, Overload, Response, Success};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -444,13 +444,6 @@ impl ReadJob {
     /// Fails all reads with the same error.
     pub(crate) fn fail(self, error: &Fault) {
         self.respond(&Err(error.clone()));
-    }
-
-    /// Fails each read with the error for its consistency level.
-    pub(crate) fn fail_each(mut self, error_for: impl Fn(Consistency) -> Fault) {
-        for read in self.requests.drain(..) {
-            self.batch.fill(read.index, Err(error_for(read.request.consistency())));
-        }
     }
 }
 

@@ -11,6 +11,7 @@ use raft_core::NodeId;
 use tokio::time::{Instant, sleep};
 
 use crate::{
+    base::presence::Caller,
     cluster::{
         locator::port_of_name,
         peers::{Cluster, Peer},
@@ -108,7 +109,8 @@ pub(super) fn is_connected(status: &NodeStatus, to: NodeId) -> bool {
 /// Requests a transfer from the leader `from`. It has no effect if another node leads by then.
 pub(super) async fn transfer(monitor: &Monitor, from: NodeId, to: NodeId) {
     let request = AdminRequest::TransferLeader { from: Some(from.get()), to: Some(to.get()) };
-    let (jobs, deadline) = ([Job::Admin(request)].into_iter(), Instant::now() + TIMEOUT);
+    let (jobs, deadline) =
+        ([Job::Admin(request, Caller::NODE)].into_iter(), Instant::now() + TIMEOUT);
     let batch = monitor.dispatcher.dispatch(jobs, deadline, Some(from));
     if let Some(Err(error)) = batch.wait_until(deadline).await.pop().flatten() {
         tracing::info!(target: LOG_TARGET, %error, "leadership transfer failed");

@@ -15,7 +15,7 @@ use raft_core::Membership;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    base::local::LocalNode,
+    base::{local::LocalNode, presence::Caller},
     cluster::ClusterHandle,
     dispatch::dispatcher::{Dispatcher, Job},
     handle::ConsensusHandle,
@@ -103,7 +103,7 @@ impl StateChecker {
         let node = self.local.node();
         let request = AdminRequest::TransferLeader { from: Some(node), to: None };
         let deadline = Instant::now() + PROPOSAL_TIMEOUT;
-        self.dispatcher.dispatch([Job::Admin(request)].into_iter(), deadline, None);
+        self.dispatcher.dispatch([Job::Admin(request, Caller::NODE)].into_iter(), deadline, None);
     }
 
     /// Marks the store as diverged and stops the node. Its next start sets the store aside.

@@ -9,7 +9,11 @@ use kv_types::{AdminRequest, Fault, Growing, MemberChange, MemberUpdate};
 use raft_core::{Membership, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{base::read_request::ReadRequest, dispatch::dispatcher::Job, monitor::Monitor};
+use crate::{
+    base::{presence::Caller, read_request::ReadRequest},
+    dispatch::dispatcher::Job,
+    monitor::Monitor,
+};
 
 const LOG_TARGET: &str = "kv_server::server::members";
 
@@ -82,7 +86,8 @@ async fn attempt(monitor: &Monitor, client_port: u16) -> Result<(), Fault> {
     }
     let request =
         AdminRequest::ChangeMembers { changes: vec![MemberChange::Update(Growing(update))] };
-    let batch = dispatcher.dispatch([Job::Admin(request)].into_iter(), deadline, None);
+    let batch =
+        dispatcher.dispatch([Job::Admin(request, Caller::NODE)].into_iter(), deadline, None);
     batch.wait_until(deadline).await.pop().flatten().ok_or_else(timed_out)?.map(drop)
 }
 

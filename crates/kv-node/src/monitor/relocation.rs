@@ -18,6 +18,7 @@ use raft_core::{Membership, NodeId};
 use tokio::time::{Instant, sleep};
 
 use crate::{
+    base::presence::Caller,
     cluster::peers::{Cluster, Peer},
     discovery::token_guard,
     dispatch::dispatcher::Job,
@@ -94,8 +95,10 @@ impl Relocator {
         }
         let changes =
             moved.iter().filter_map(|(id, to)| self.change(membership, *id, to)).collect();
-        let (job, deadline) =
-            (Job::Admin(AdminRequest::ChangeMembers { changes }), Instant::now() + TIMEOUT);
+        let (job, deadline) = (
+            Job::Admin(AdminRequest::ChangeMembers { changes }, Caller::NODE),
+            Instant::now() + TIMEOUT,
+        );
         let batch = monitor.dispatcher.dispatch([job].into_iter(), deadline, None);
         let outcome = batch.wait_until(deadline).await.pop().flatten();
         outcome.ok_or(Fault::Timeout { node: monitor.local.node() })??;

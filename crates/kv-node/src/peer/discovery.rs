@@ -15,6 +15,7 @@ use tokio::{
 use super::PeerPort;
 use crate::{
     base::inbox::{Class, Load},
+    base::presence::Caller,
     discovery::{
         APPLICATION_TIMEOUT, QUERY_TIMEOUT,
         admission::changes_for,
@@ -137,7 +138,7 @@ impl PeerPort {
         let (request, deadline) =
             (AdminRequest::ChangeMembers { changes }, Instant::now() + APPLICATION_TIMEOUT / 2);
         let batch = self.dispatcher.dispatch(
-            [Job::Admin(request.clone())].into_iter(),
+            [Job::Admin(request.clone(), Caller::NODE)].into_iter(),
             deadline,
             Some(local.id),
         );

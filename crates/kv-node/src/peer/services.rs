@@ -6,20 +6,25 @@
 use std::{iter, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kv_state::{limits::TRANSACTION_BYTES_MAX, response_size::total_bytes, withheld::withhold};
+use kv_state::{
+    limits::TRANSACTION_BYTES_MAX,
+    response_size::{fit_frame, total_bytes},
+    withheld::withhold,
+};
 use kv_telemetry::Telemetry;
 use kv_types::{
-    AdminRequest, Fault, NodeQuery, NodeReply, Outcome, Success, TYPED_VERSION, Threshold,
+    AdminRequest, Fault, NodeQuery, NodeReply, Outcome, Overload, Response, Success, TYPED_VERSION,
+    Threshold,
 };
 use raft_core::{FlowKind, NodeId, codec::encode_membership_into, peer::Packet};
 use raft_rpc::nodes::{Leader, Reads, Replication, Speed, Write, packet_bytes};
 use tarpc::context::Context;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::PeerPort;
 use crate::{
     base::{
-        account::{Account, Payer},
+        account::{Account, Charge, Payer},
         inbox::{Class, Load},
         local::LocalNode,
         presence::Presence,
@@ -92,7 +97,7 @@ impl Replication for PeerService {
 }
 
 /// The service for requests that followers forward. They enter the pipeline at dispatch, because the follower
-/// authorizes and records them. They are never forwarded again, and never wait for memory.
+/// authorizes and records them. They are never forwarded again.
 #[derive(Clone)]
 pub(crate) struct ForwardService {
     local: Arc<LocalNode>,
@@ -123,10 +128,46 @@ impl ForwardService {
         }
     }
 
-    fn batch(&self, size: usize) -> Arc<Batch> {
-        let account = Arc::clone(&self.account);
-        let payer = Payer { account, percent: 100, shares_frame: true, prepaid: 0 };
-        Batch::charged(self.local.node(), iter::repeat_n(payer, size))
+    fn payer(&self) -> Payer {
+        Payer { account: Arc::clone(&self.account), percent: 100, shares_frame: true, prepaid: 0 }
+    }
+
+    /// Serves reads. If their responses find no memory, waits for it and reads again, as the node does for its own clients.
+    async fn serve_reads(
+        &self,
+        requests: &[ReadRequest],
+        deadline: Instant,
+    ) -> Vec<Outcome<Response>> {
+        let (node, payer) = (self.local.node(), self.payer());
+        let attempt = async |prepaid: Vec<usize>| {
+            let payers = prepaid.into_iter().map(|prepaid| Payer { prepaid, ..self.payer() });
+            let batch = Batch::charged(node, payers);
+            self.dispatcher.serve_forwarded(&batch, requests.to_vec(), deadline);
+            (batch.wait_until(deadline).await, batch.take_bills())
+        };
+        let (mut results, mut bills) = attempt(vec![0; requests.len()]).await;
+        let mut reserved = Charge::default();
+        if bills.iter().any(|bill| bill.unpaid.is_some()) {
+            let costs = Vec::from_iter(
+                bills.drain(..).map(|it| it.unpaid.map_or(0, |bytes| payer.cost(bytes))),
+            );
+            results.clear();
+            match timeout_at(deadline, self.account.charge(costs.iter().sum())).await {
+                Ok(charge) => reserved = charge,
+                Err(_elapsed) => {
+                    return vec![Err(Overload::ResponseMemory.at(node)); requests.len()];
+                }
+            }
+            (results, bills) = attempt(costs).await;
+        }
+        bills.into_iter().for_each(|bill| reserved.merge(bill.charge));
+        self.account.hold_until_flushed(reserved);
+        let response = |result: Option<Outcome>| {
+            result.unwrap_or(Err(Fault::Timeout { node }))?.into_response()
+        };
+        let mut responses = Vec::from_iter(results.into_iter().map(response));
+        fit_frame(node, &mut responses);
+        responses
     }
 
     async fn dispatch(
@@ -136,7 +177,8 @@ impl ForwardService {
     ) -> Vec<Outcome> {
         let (id, deadline) =
             (self.local.id, Instant::now() + Duration::from_millis(timeout_ms.into()));
-        let batch = self.dispatcher.dispatch_to(self.batch(jobs.len()), jobs, deadline, Some(id));
+        let batch = Batch::charged(id.get(), iter::repeat_n(self.payer(), jobs.len()));
+        let batch = self.dispatcher.dispatch_to(batch, jobs, deadline, Some(id));
         let (results, mut total) = (batch.wait_until(deadline).await, 0);
         let bytes_max = self.limit_for(&results).await;
         let responses = results.into_iter().zip(batch.take_bills()).map(|(result, bill)| {
@@ -195,7 +237,8 @@ impl Leader for ForwardService {
         if let Some(response) = inspection::serve_peer(&self.monitor, self.from, &request).await {
             return Ok(response.into());
         }
-        let jobs = [Job::Admin(request)].into_iter();
+        let follower = Presence::default();
+        let jobs = [Job::Admin(request, follower.caller())].into_iter();
         self.dispatch(jobs, timeout_ms).await.pop().unwrap_or_else(|| self.unknown())
     }
 
@@ -212,18 +255,14 @@ impl Leader for ForwardService {
     }
 
     async fn read(self, _: Context, batch: Vec<Bytes>, timeout_ms: u32) -> Outcome<Reads> {
-        let (node, deadline) =
-            (self.local.node(), Instant::now() + Duration::from_millis(timeout_ms.into()));
+        let deadline = Instant::now() + Duration::from_millis(timeout_ms.into());
         let requests = batch.iter().map(|it| postcard::from_bytes::<ReadRequest>(it));
         let requests =
             requests.collect::<Result<Vec<_>, _>>().map_err(|error| Fault::BadInput {
                 reason: format!("node {} has forwarded a malformed read: {error:?}", self.from),
             })?;
         let has_members = requests.iter().any(|it| matches!(it, ReadRequest::Members));
-        let batch = self.batch(requests.len());
-        self.dispatcher.serve_forwarded(&batch, requests, deadline);
-        let results = batch.wait_until(deadline).await;
-        batch.take_bills().into_iter().for_each(|it| self.account.hold_until_flushed(it.charge));
+        let outcomes = self.serve_reads(&requests, deadline).await;
         let applied = self.dispatcher.gate.applied();
         let membership = has_members.then(|| {
             let mut encoded = Vec::new();
@@ -231,9 +270,7 @@ impl Leader for ForwardService {
             encoded.into()
         });
         Ok(Reads {
-            outcomes: Vec::from_iter(
-                results.into_iter().map(|it| it.unwrap_or(Err(Fault::Timeout { node }))),
-            ),
+            outcomes,
             index: applied.index.0,
             revision: applied.revision,
             access_epoch: self.dispatcher.auth.live.epoch(),

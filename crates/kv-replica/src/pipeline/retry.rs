@@ -6,7 +6,7 @@
 //! | outcome unknown | retry if the client cannot and the request is idempotent |
 //! | a pooled session has expired | retry in a new session, unless an earlier attempt may have committed |
 //! | a queue is full, or a read is rejected for any lack of capacity | retry if the client cannot |
-//! | a read finds this node behind, and cannot be forwarded | retry if the client cannot |
+//! | a forwarded read needs a revision that the leader has yet to apply | retry if the client cannot |
 //! | anything else, or no time left | respond |
 
 use std::time::Duration;
