@@ -1,8 +1,7 @@
 //! Tests of the journal under crashes, I/O errors and corruption.
 
-use std::assert_matches;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::{assert_matches, sync::Arc};
 
 use lsm_table::error::{Error, Result};
 use lsm_table::rng::SplitMix64;

@@ -281,7 +281,11 @@ MC4CAQAwBQYDK2VwBCIEIBfoJKbhIkaXy8c7QW7WxFNTYbKVwcNKIUAZevsSIz8X
         let ((cert, key), (_, other_key)) = (generate(), generate());
         let garbage = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
         for (cert, key, expected) in [
-            (P521_CERT, P521_KEY, "own.key: the key is malformed or of an unsupported type"),
+            (
+                &*cert,
+                &*garbage.replace("CERTIFICATE", "PRIVATE KEY"),
+                "own.key: the key is malformed or of an unsupported type",
+            ),
             (V1_CERT, &key, "own.key does not belong to the certificate"),
             (&cert, &key.replace("PRIVATE", "ENCRYPTED PRIVATE"), "own.key: the key is encrypted"),
             (garbage, &key, "own.pem: cannot parse the certificate"),
@@ -290,6 +294,11 @@ MC4CAQAwBQYDK2VwBCIEIBfoJKbhIkaXy8c7QW7WxFNTYbKVwcNKIUAZevsSIz8X
             let error = read(cert, key, 0o600).unwrap_err();
             assert!(error.contains(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn p521_key_is_read() {
+        read(P521_CERT, P521_KEY, 0o600).unwrap();
     }
 
     #[test]
