@@ -543,7 +543,7 @@ async fn protocol_mismatch_fails_immediately() {
     let outcome = run(&at, &["get", "key", "--timeout", "1h", "-o", "json"]).await;
     assert_eq!(outcome.code, 3, "{outcome:?}");
     let message = json!({
-        "error": format!("{} (release 2.1.0) speaks protocol versions 90 to 91, this kvctl ({release}) 6 to 12", at[0]),
+        "error": format!("{} (release 2.1.0) speaks protocol versions 90 to 91, this kvctl ({release}) 6 to 13", at[0]),
         "kind": "protocol",
         "effect": "none",
         "retryable": false,

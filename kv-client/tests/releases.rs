@@ -48,7 +48,7 @@ async fn calls_fail_immediately_if_all_nodes_are_incompatible() -> Result<()> {
     }
     let release = env!("CARGO_PKG_VERSION");
     let text = format!(
-        "node-1:3330 (release 2.1.0) speaks protocol versions 90 to 91, this kv-client ({release}) 6 to 12"
+        "node-1:3330 (release 2.1.0) speaks protocol versions 90 to 91, this kv-client ({release}) 6 to 13"
     );
     let start = Instant::now();
     let kv = client(&fake, &[1, 2]).await;

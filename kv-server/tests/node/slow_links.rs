@@ -64,17 +64,20 @@ async fn fall_behind(cluster: &Cluster, count: usize) -> u64 {
     follower
 }
 
-async fn read(etcd: Channel) -> Result<RangeResponse, CallError> {
-    let request = RangeRequest { key: "key".into(), ..RangeRequest::default() };
+async fn read(etcd: Channel, key: &'static str) -> Result<RangeResponse, CallError> {
+    let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
     etcd.ask(RANGE, &request).await
 }
 
 #[test]
-fn follower_holds_a_read_for_as_long_as_it_catches_up() {
+fn follower_behind_a_full_link_serves_a_read_before_it_has_caught_up() {
     with_election(2).run(async |cluster| {
         // The link needs longer for these than the default timeout.
         let follower = fall_behind(cluster, 48).await;
-        assert_eq!(read(cluster.etcd(follower).await).await.unwrap().kvs[0].value, "last");
+        let found = read(cluster.etcd(follower).await, "key").await.unwrap();
+        assert_eq!(found.kvs[0].value, "last");
+        let applied = cluster.parts(follower).state.applied().revision;
+        assert!(applied.cast_signed() < found.kvs[0].mod_revision);
     });
 }
 
@@ -92,9 +95,15 @@ fn stopping_follower_holds_a_read_for_the_drain_time_and_logs_no_false_warning()
                 etcd.ask::<RangeResponse>(RANGE, &local).await.unwrap();
                 cluster.stop(follower).await;
             };
-            let (found, ()) = tokio::join!(biased; read(etcd.clone()), stop);
+            // A health check is never forwarded.
+            let (found, ()) = tokio::join!(biased; read(etcd.clone(), "health"), stop);
             match found {
-                Ok(found) => assert!(is_served && found.kvs[0].value == "last", "{found:?}"),
+                Ok(found) => assert!(
+                    is_served
+                        && found.header.as_ref().unwrap().revision
+                            == i64::try_from(backlog).unwrap() + 2,
+                    "{found:?}"
+                ),
                 Err(error) => {
                     assert!(!is_served && began.elapsed() >= Duration::from_secs(8), "{error:?}");
                     assert!(error.code.is_none_or(|it| it == UNAVAILABLE), "{error:?}");

@@ -105,8 +105,8 @@ async fn usage(root: &Client) -> kv_client_core::Result<Option<String>> {
 fn resources(world: &World<'_>, id: u64, tasks: usize) -> Option<String> {
     let node = world.cluster.parts(id);
     let connections = &node.telemetry.metrics.connections;
-    // Each peer keeps the two connections over which it has forwarded writes and renewals.
-    let lasting = 2 * (world.cluster.ids().len() - 1);
+    // Each peer keeps the connections over which it has forwarded writes, renewals, lookups and scans.
+    let lasting = 4 * (world.cluster.ids().len() - 1);
     let held = [
         (node.memory.total().used(), "bytes of client memory"),
         (connections.clients.get(), "client connections"),
