@@ -86,6 +86,8 @@ impl Settled {
 
     /// Creates the result of a read whose response of `bytes` has found no memory.
     pub(super) fn unread(node: u64, pending: Pending, bytes: usize) -> Self {
+        // From here on, the client's own task holds the request.
+        let pending = Pending { caller: None, ..pending };
         let source = Some(Box::new(Source::Read(pending, bytes)));
         Self { source, ..Err(Overload::ResponseMemory.at(node)).into() }
     }

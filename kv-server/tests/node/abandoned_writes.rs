@@ -2,7 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_test_client::{FrontEnd, Op, Session};
+use futures::future::join_all;
+use kv_test_client::{FrontEnd, Op, Session, ok};
 use kv_testbed::{Cluster, Setup, until};
 use tokio::time::{sleep, timeout};
 
@@ -77,6 +78,17 @@ fn write_succeeds_although_another_of_its_batch_is_abandoned() {
         };
         tokio::join!(give_up, patient.run(Op::Put("patient", 1))).1.unwrap();
         assert_eq!(cluster.client().get("hasty").await.unwrap(), None);
+    });
+}
+
+#[test]
+fn batched_read_that_waits_for_memory_is_not_abandoned() {
+    Setup::nodes(1).operate(|it| it.client_memory_bytes = 8 << 20).run(async |cluster| {
+        let mut sessions = join_all([(); 40].map(|()| session(cluster, FrontEnd::Grpc, 1))).await;
+        sessions[0].run(Op::Put("large", 900_000)).await.unwrap();
+        for found in join_all(sessions.iter_mut().map(|it| it.run(Op::Get("large")))).await {
+            assert_eq!(found, ok(&["large"]));
+        }
     });
 }
 
