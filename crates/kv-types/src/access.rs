@@ -3,7 +3,7 @@
 //! A user has roles, and a role has permissions. An unauthenticated client is the user [`ANONYMOUS`]. The roles [`ROOT`],
 //! [`OPERATOR`], [`READER`] and [`BACKUP`] are built in.
 
-use std::{borrow::Cow, fmt};
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -47,14 +47,6 @@ pub const NAME_BYTES_MAX: usize = 1_024;
 #[must_use]
 pub fn is_valid_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len())
-}
-
-/// Formats the name of a user or role for a message or a list. It is quoted and escaped if it could be mistaken for a
-/// separator, or could control a terminal.
-#[must_use]
-pub fn show_name(name: &str) -> Cow<'_, str> {
-    let is_plain = |it: char| it != ',' && !it.is_whitespace() && it.escape_debug().len() == 1;
-    if name.chars().all(is_plain) { name.into() } else { format!("{name:?}").into() }
 }
 
 /// Returns the cost of a bcrypt hash, or `None` if it is not a well-formed one.
@@ -540,23 +532,6 @@ mod tests {
             (keys(b"\xff", Some(b"")), "read keys from \\xff to before "),
         ] {
             assert_eq!(Permission::Read(range).to_string(), text);
-        }
-    }
-
-    #[test]
-    fn unusual_names_are_quoted() {
-        for plain in ["ci", "system:masters", "a/b", "Zoë", "管理者"] {
-            assert_eq!(show_name(plain), plain);
-        }
-        for (name, shown) in [
-            ("a b", r#""a b""#),
-            ("a,b", r#""a,b""#),
-            ("a\nb", r#""a\nb""#),
-            ("\x1b[2J", r#""\u{1b}[2J""#),
-            ("a\u{202e}", r#""a\u{202e}""#),
-            ("\"", r#""\"""#),
-        ] {
-            assert_eq!(show_name(name), shown);
         }
     }
 
