@@ -107,7 +107,7 @@ pub struct Options {
     /// The number of frozen memtable sets that may await a flush before [`Store::begin_run`](crate::Store::begin_run)
     /// blocks.
     pub frozen_max: usize,
-    /// The target size of a data block before compression.
+    /// The target size of a data block before compression. A block also has room for 16 keys of 512 bytes or more.
     pub block_bytes: usize,
     /// The number of entries between restart points in a block.
     pub restart_interval: usize,

@@ -36,6 +36,12 @@ const SYNC_BYTES: u64 = 4 << 20;
 /// The size of the write buffer.
 const WRITE_BYTES: usize = 256 * 1024;
 
+/// The index and the top block repeat keys. From this length on, so few would fit a block or a partition that the top block, which
+/// stays in memory, could be as large as all keys together.
+const LONG_KEY_BYTES: usize = 512;
+/// A block has room for this many long keys, and a partition has at least this many of their blocks.
+const LONG_KEY_FANOUT: usize = 16;
+
 /// A block with at least this many tombstones is tombstone-dense.
 const DENSE_DELETES: u64 = 100;
 /// A block is also tombstone-dense if at least one in this many entries is a tombstone.
@@ -274,7 +280,8 @@ impl TableBuilder {
             self.last_key.extend_from_slice(key);
         }
         self.last_sequence = sequence;
-        if self.data.estimated_bytes() >= self.layout.block_bytes
+        let room = if key.len() >= LONG_KEY_BYTES { LONG_KEY_FANOUT * key.len() } else { 0 };
+        if self.data.estimated_bytes() >= self.layout.block_bytes.max(room)
             || self.data.len() >= usize::from(u16::MAX)
         {
             self.finish_data_block()?;
@@ -331,7 +338,13 @@ impl TableBuilder {
             }
             None => self.index.add_handle(&self.last_key, SEQUENCE_BELOW_ALL, handle),
         }
-        let full = self.index.estimated_bytes() >= self.layout.index_partition_bytes;
+        // Long keys have larger blocks, which must not make the partitions cover more data.
+        let (weight, blocks_min) = match self.last_key.len() {
+            ..LONG_KEY_BYTES => (1, 0),
+            long => (2 * long / LONG_KEY_BYTES, LONG_KEY_FANOUT),
+        };
+        let full = self.index.estimated_bytes() * weight >= self.layout.index_partition_bytes
+            && self.index.len() >= blocks_min;
         if next.is_none_or(|(_, new_key)| new_key && full) {
             let counts = std::mem::replace(&mut self.counts, PartitionCounts::EMPTY);
             let keys = self.write_key_block()?;
@@ -494,6 +507,21 @@ const _: () = assert!(TRAILER_BYTES == 16, "FORMAT.md says so");
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sstable::sample::sample;
+
+    #[test]
+    fn long_keys_take_little_memory_and_little_space_in_the_index() {
+        for length in [LONG_KEY_BYTES, 4_096] {
+            // Consecutive numbers leave no room for a short separator.
+            let keys =
+                Vec::from_iter((0..1_024).map(|it| format!("{it:04}{}", "k".repeat(length - 4))));
+            let table =
+                sample(FileNumber(1), 0, &Vec::from_iter(keys.iter().map(String::as_bytes)));
+            let bytes = (keys.len() * length) as u64;
+            assert!(table.memory() < bytes / 50, "{} bytes in memory", table.memory());
+            assert!(table.meta().len < bytes + bytes / 8, "{} bytes on disk", table.meta().len);
+        }
+    }
 
     #[test]
     fn quantiles_never_overestimate_garbage() {
