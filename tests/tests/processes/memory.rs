@@ -7,7 +7,7 @@ use std::fs;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, future::join_all, stream};
-use kv_client::{Client, Credentials, Secret, prefix};
+use kv_client::{Client, Credentials, Secret, prefix, transaction::put};
 use raft_rpc::etcd::{
     client::Channel,
     messages::{
@@ -272,6 +272,37 @@ async fn small_nodes_store_and_delete_more_than_their_memory() {
     assert_eq!(cluster.wait_for_equal_states().await.revision, KEYS + 2);
     let peaks = [1, 2, 3].map(|id| status_bytes(&cluster, id, "VmHWM:") / MIB);
     assert!(peaks.iter().all(|&peak| peak < 200), "{peaks:?} MiB for 350 MB of data");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn smallest_node_has_room_for_the_largest_transaction_and_its_events() {
+    let mut cluster = Cluster::new(programs!(), 1).await;
+    cluster.set_extra_arguments(&["--memory", "128MiB"]);
+    cluster.start_all();
+    cluster.wait_for_agreement().await;
+    let client = cluster.client().await;
+    let items = || (0..16).map(|it| (format!("k/{it}"), kv_test_client::value(1_040_000)));
+    for (key, value) in items() {
+        client.put(key, value).await.unwrap();
+    }
+    let create = WatchCreateRequest {
+        key: "k/".into(),
+        range_end: "k0".into(),
+        prev_kv: true,
+        ..Default::default()
+    };
+    let requests = stream::iter([WatchRequest { request: Some(Watching::Create(create)) }]);
+    let etcd = Channel::connect(&cluster.endpoint(node(1))).await.unwrap();
+    let mut responses =
+        etcd.stream::<WatchResponse>(WATCH, requests.chain(stream::pending())).await.unwrap();
+    assert!(responses.next().await.unwrap().unwrap().created);
+
+    let puts = items().map(|(key, value)| put(key, value));
+    client.txn().then(puts).commit().await.unwrap();
+    assert_eq!(responses.next().await.unwrap().unwrap().events.len(), 16);
+    // The code of a test build takes several times that of a release.
+    let heap = status_bytes(&cluster, 1, "VmHWM:") - status_bytes(&cluster, 1, "RssFile:");
+    assert!(heap < 128 * MIB, "{} MiB", heap / MIB);
 }
 
 #[tokio::test(flavor = "multi_thread")]
