@@ -12,13 +12,13 @@ use crate::{Change, Compare, KeyRange, Nested, Projection, Update};
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct OrderedTransaction {
     /// The comparisons. An empty list always holds.
-    #[serde(deserialize_with = "crate::decode_budget::counted")]
+    #[serde(deserialize_with = "crate::decode_budget::operations")]
     pub when: Vec<Compare>,
     /// The operations to execute if all comparisons hold.
-    #[serde(deserialize_with = "crate::decode_budget::counted")]
+    #[serde(deserialize_with = "crate::decode_budget::operations")]
     pub then: Vec<OrderedOperation>,
     /// The operations to execute otherwise.
-    #[serde(deserialize_with = "crate::decode_budget::counted")]
+    #[serde(deserialize_with = "crate::decode_budget::operations")]
     pub otherwise: Vec<OrderedOperation>,
 }
 

@@ -19,13 +19,13 @@ pub const NESTING_MAX: u32 = 8;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Transaction {
     /// The comparisons. An empty list always holds.
-    #[serde(deserialize_with = "crate::decode_budget::counted")]
+    #[serde(deserialize_with = "crate::decode_budget::operations")]
     pub when: Vec<Compare>,
     /// The operations to execute if all comparisons hold.
-    #[serde(deserialize_with = "crate::decode_budget::counted")]
+    #[serde(deserialize_with = "crate::decode_budget::operations")]
     pub then: Vec<TransactionOperation>,
     /// The operations to execute otherwise.
-    #[serde(deserialize_with = "crate::decode_budget::counted")]
+    #[serde(deserialize_with = "crate::decode_budget::operations")]
     pub otherwise: Vec<TransactionOperation>,
 }
 
