@@ -6,7 +6,7 @@ use kv_types::{Change, Fault, WatchRequest};
 use crate::{
     model::row::Row,
     read::{
-        events::HistoryPin,
+        events::{HistoryPin, PAGE_BYTES_MAX},
         large_revision::{Allowance, UNRESERVED_BYTES},
         reader::StateReader,
         response_size::event_bytes,
@@ -32,6 +32,12 @@ impl Stored {
 
     pub(super) const fn change(&self) -> &Change {
         &self.change
+    }
+
+    /// Returns the size of its key and its values.
+    pub(super) fn data_bytes(&self) -> usize {
+        let Change { key, now, previous, .. } = &self.change;
+        key.len() + now.iter().chain(previous).map(|it| it.value.len()).sum::<usize>()
     }
 
     /// Adds the value that the event has replaced, if `base` retains it.
@@ -69,6 +75,8 @@ pub(super) struct Page<'a> {
     events: Vec<Stored>,
     /// The memory of the events.
     bytes: usize,
+    /// Their keys and values.
+    data: usize,
     /// Whether the page consists of the revision `upto`, which needs a reservation.
     is_large: bool,
     upto: u64,
@@ -82,7 +90,7 @@ impl<'a> Page<'a> {
         request: &'a WatchRequest,
         upto: u64,
     ) -> Self {
-        Self { reader, base, request, events: Vec::new(), bytes: 0, is_large: false, upto }
+        Self { reader, base, request, events: Vec::new(), bytes: 0, data: 0, is_large: false, upto }
     }
 
     /// Adds the next event. Returns `false` if the page needs no more.
@@ -95,8 +103,11 @@ impl<'a> Page<'a> {
             event.read_previous(self.reader, self.base)?;
         }
         self.bytes += event_bytes(&event.change);
+        self.data += event.data_bytes();
         let is_first = self.events.first().is_none_or(|it| it.change.revision == revision);
-        if !is_first && self.bytes > self.reader.event_page_bytes() {
+        // A distant reader needs a round trip for each page, so the fixed cost of small events must not make it short.
+        if !is_first && (self.data > self.reader.event_page_bytes() || self.bytes > PAGE_BYTES_MAX)
+        {
             self.events.truncate(self.events.partition_point(|it| it.change.revision < revision));
             self.upto = revision - 1;
             return Ok(false);

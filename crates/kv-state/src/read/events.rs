@@ -46,7 +46,7 @@ const INLINE_BYTES_MAX: Threshold = Threshold::new("inline history", 32 << 10).a
 const VISITED_AT_ONCE: Threshold = Threshold::new("visited changes", 1_024);
 
 /// The limit on a page of several revisions, whatever `limits.page` is. By default, gRPC clients reject messages above 4 MiB.
-const PAGE_BYTES_MAX: usize = 3 << 20;
+pub(super) const PAGE_BYTES_MAX: usize = 3 << 20;
 
 /// Keeps all events after a revision readable, even across a compaction. This delays the reclaiming of space, so hold it
 /// only briefly.
@@ -237,7 +237,7 @@ impl StateReader {
         self.event_cache.after(request, self.event_page_bytes(), skips_max)
     }
 
-    /// Returns the limit on the memory of a page, unless it is a single revision.
+    /// Returns the limit on the size of a page, unless it is a single revision.
     pub(super) fn event_page_bytes(&self) -> usize {
         self.page_bytes_max.min(PAGE_BYTES_MAX)
     }
@@ -378,9 +378,8 @@ impl StateReader {
                 let revision = versions.sequence().0;
                 let row = versions.value_bytes().map(|row| Row::decode(&row, revision));
                 let row = row.transpose().map_err(|error| self.storage(&error))?;
-                // Many small events may make a few pages, because a second scan would cost more than the surplus.
-                data += key.len() + row.as_ref().map_or(0, |row| row.value.len());
                 let event = Stored::new(revision, key, row);
+                data += event.data_bytes();
                 memory += event_bytes(event.change());
                 if memory > UNRESERVED_BYTES.get()
                     || data > self.event_page_bytes() && !is_one_revision

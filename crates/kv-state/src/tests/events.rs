@@ -380,10 +380,10 @@ fn with_tiny_keys(revisions: u64, keys: usize) -> (Applier, Vec<Logged>) {
 
 #[test]
 fn page_of_tiny_events_counts_their_fixed_cost() {
-    let reader = with_tiny_keys(100, 100).0.reader();
+    let reader = with_tiny_keys(130, 100).0.reader();
     let page = reader.changes(&request(1)).unwrap();
-    assert!((900_000..=1 << 20).contains(&memory_bytes(&page)), "{}", memory_bytes(&page));
-    assert_eq!(events(&reader, 1, None).unwrap().len(), 10_000);
+    assert!((3_000_000..=3 << 20).contains(&memory_bytes(&page)), "{}", memory_bytes(&page));
+    assert_eq!(events(&reader, 1, None).unwrap().len(), 13_000);
 }
 
 #[test]
