@@ -585,6 +585,14 @@ async fn too_stale_read_tries_each_node_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn read_that_a_node_has_held_in_vain_moves_on() {
+    let fake = Fake::new(3);
+    fake.always(1, Some(Act::Fail(WireError::Timeout { node: 1 })));
+    assert_eq!(client(&fake, &[1, 2, 3]).await.get("key").await, Ok(None));
+    assert_eq!(fake.contacted(), [1, 2]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn rejects_malformed_endpoints() {
     for bad in ["", "https://localhost", "localhost:0", "localhost:99999", ":3331", "a b:1"] {
         let error = failure(Client::builder().endpoints([bad]).connect_lazily());

@@ -18,6 +18,7 @@
 //! | no response, another node leads | write: unknown              | that node, same tag                    |
 //! | not the leader, with a hint     | none                        | the node named in the hint, at once    |
 //! | no leader                       | none                        | pause, then the next node              |
+//! | the node has timed out          | none                        | pause; for a read, then the next node  |
 //! | overloaded, or beyond a rate    | none                        | pause for the delay the node suggests  |
 //! | outcome unknown, storage error  | write: unknown              | the next node, same tag                |
 //! | executed, but the response lost | unknown                     | one more attempt, then give up         |
@@ -538,6 +539,11 @@ impl<'a> Call<'a> {
             Fault::ShuttingDown { .. } => self.fail_over(position),
             // The node closes the connection, and the next one logs in again.
             Fault::LoginRefused { .. } => Next::Pause,
+            // A follower that lags holds its reads if the leader runs 0.7.0.
+            Fault::Timeout { .. } if !self.is_write => {
+                self.avoid = Some(position);
+                Next::Pause
+            }
             Fault::Timeout { .. } => Next::Pause,
             Fault::OutcomeUnknown { reason, node } => {
                 let text = format!("{reason} (node {node})");
