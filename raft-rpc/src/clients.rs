@@ -42,6 +42,11 @@ pub struct Accepted<'a> {
 
 /// The watches of a connection that are alone in their batches. The implementation bounds their number.
 pub trait Watches {
+    /// Returns whether it takes a watch. Any other goes to the service, like an ordinary request.
+    fn accepts(&self, _watch: &WatchRequest) -> bool {
+        true
+    }
+
     /// Adds the watch of request `id`. It `is_resumed` if a node has accepted it before.
     fn push(&mut self, id: u64, watch: WatchRequest, timeout: Duration, is_resumed: bool);
 
@@ -61,7 +66,10 @@ struct ParkedWatches<W> {
 
 impl<W: Watches> Parked<NativeRequest, NativeResponse> for ParkedWatches<W> {
     fn park(&mut self, id: u64, request: NativeRequest) -> Option<NativeRequest> {
-        if let NativeRequest::ResumeWatch { watch, timeout_ms } = request {
+        if let NativeRequest::ResumeWatch { watch, .. } = &request
+            && self.watches.accepts(watch)
+            && let NativeRequest::ResumeWatch { watch, timeout_ms } = request
+        {
             self.resumed.insert(id);
             self.watches.push(id, watch, Duration::from_millis(timeout_ms.into()), true);
             return None;
@@ -99,13 +107,14 @@ impl<W: Watches> Parked<KvRequest, KvResponse> for W {
     }
 }
 
-/// Takes a batch that consists of one watch, and returns any other.
+/// Takes a batch that consists of one accepted watch, and returns any other.
 fn park_watch(
     watches: &mut impl Watches,
     id: u64,
     mut batch: Vec<TimedRequest>,
 ) -> Option<Vec<TimedRequest>> {
-    if let [TimedRequest { request: Request::Watch(_), .. }] = *batch
+    if let [TimedRequest { request: Request::Watch(watch), .. }] = &*batch
+        && watches.accepts(watch)
         && let Some(TimedRequest { request: Request::Watch(watch), timeout_ms }) = batch.pop()
     {
         watches.push(id, watch, Duration::from_millis(timeout_ms.into()), false);

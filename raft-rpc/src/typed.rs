@@ -68,6 +68,8 @@ pub struct Reads {
     pub index: u64,
     /// The revision at that index.
     pub revision: u64,
+    /// The compaction revision at that index.
+    pub oldest_revision: u64,
     /// The log index of the last change to the users and roles.
     pub access_epoch: u64,
     /// The encoded membership, if a read has asked for the members.

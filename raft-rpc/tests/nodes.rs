@@ -259,7 +259,8 @@ fn messages_of_version_13_match_golden_bytes() {
     let mut found = String::new();
     add(&mut found, LeaderRequest::Read { batch: vec!["x".into()], timeout_ms: 9 });
     let (outcomes, membership) = (vec![Err(Fault::Timeout { node: 2 })], Some("m".into()));
-    let reads = Reads { outcomes, index: 7, revision: 5, access_epoch: 3, membership };
+    let reads =
+        Reads { outcomes, index: 7, revision: 5, oldest_revision: 2, access_epoch: 3, membership };
     add(&mut found, LeaderResponse::Read(Ok(reads)));
     add(&mut found, LeaderRequest::Access {});
     add(&mut found, LeaderResponse::Access("x".into()));

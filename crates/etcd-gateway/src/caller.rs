@@ -237,13 +237,23 @@ impl Caller {
 
     /// Like [`barrier`](Self::barrier), for methods that etcd serves without a quorum. These fall back on the local state.
     pub(crate) async fn catch_up(&self) -> Applied {
+        self.while_led(self.service().barrier(self.timeout.min(DEFAULT_TIMEOUT))).await;
+        self.view().applied()
+    }
+
+    /// Like [`refresh`](Self::refresh), for methods that etcd serves without a quorum.
+    pub(crate) async fn try_refresh(&self) {
+        self.while_led(self.service().refresh(self.timeout.min(DEFAULT_TIMEOUT))).await;
+    }
+
+    /// Waits for `read`, unless this node has no leader or loses it.
+    async fn while_led(&self, read: impl Future) {
         let mut roles = self.view().roles();
         kv_runtime::select! {
             biased;
             () = async { drop(roles.wait_for(|it| it.leader.is_none()).await) } => {}
-            _result = self.service().barrier(self.timeout.min(DEFAULT_TIMEOUT)) => {}
+            _result = read => {}
         }
-        self.view().applied()
     }
 
     /// Returns the newest revision that this node knows of. It suits only responses that describe no state.

@@ -300,7 +300,10 @@ impl Service {
             self.check_standby(ctx).await?;
         }
         // A node that lags may not have applied the cluster's feature level yet.
-        if level > Level::ONE && self.forwards_reads() && level > self.view.applied().level {
+        if level > Level::ONE
+            && self.dispatcher.forwards_reads()
+            && level > self.view.applied().level
+        {
             match is_read_only_transaction(&request) {
                 true => level = Level::ONE,
                 false => drop(Box::pin(self.barrier(timeout / 2)).await),

@@ -3,7 +3,7 @@
 use kv_node::{base::read_request::ReadRequest, handle::data_age::BEHIND};
 use kv_replica::Usage;
 use kv_state::access::{Keys, Need};
-use kv_types::{AdminResponse, Consistency, Fault, QuotaUse};
+use kv_types::{AdminResponse, Consistency, Fault, Listed, QuotaUse};
 
 use super::{
     Service,
@@ -26,6 +26,17 @@ impl Service {
         if let AdminResponse::LockKeys(keys) = response {
             let auth = self.auth_of(&pending.ctx);
             keys.retain(|it| auth.permits(Need::Read(Keys::One(&it.key))));
+        }
+        if let AdminResponse::Listed(Listed::Lease { keys: Some(keys), .. }) = response
+            && !keys.is_empty()
+            && let auth = self.auth_of(&pending.ctx)
+            && !auth.permits(Need::Read(Keys::ALL))
+        {
+            let listed = std::mem::take(keys);
+            let check = move || {
+                auth.check_all(listed.iter().map(|key| Need::Read(Keys::One(key)))).map(|()| listed)
+            };
+            *keys = Box::pin(self.run_blocking(check)).await??;
         }
         if let AdminResponse::Leases(leases) = response {
             Box::pin(self.restrict_leases(&pending.auth, leases)).await?;

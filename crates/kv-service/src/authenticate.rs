@@ -188,12 +188,6 @@ impl Service {
         self.dispatcher.is_catching_up()
     }
 
-    /// Returns whether this node passes its linearizable reads to the leader.
-    #[must_use]
-    pub fn forwards_reads(&self) -> bool {
-        self.dispatcher.forwards_reads()
-    }
-
     /// Returns whether this node has long lacked entries that the cluster has committed.
     #[must_use]
     pub fn is_behind(&self) -> bool {

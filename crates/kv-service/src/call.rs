@@ -281,12 +281,9 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Returns whether clients send a read to find out whether this node has caught up.
+/// Returns whether etcd's clients send a read to find out whether this node has caught up.
 fn probes_node(protocol: Protocol, request: &ReadRequest) -> bool {
-    match protocol.is_etcd() {
-        true => matches!(request, ReadRequest::Get(get) if get.key == HEALTH_KEY),
-        false => matches!(request, ReadRequest::Members),
-    }
+    protocol.is_etcd() && matches!(request, ReadRequest::Get(get) if get.key == HEALTH_KEY)
 }
 
 impl Drop for Call<'_> {

@@ -9,14 +9,15 @@ use kv_state::{
     LeaseView, Reads, StateReader,
     access::{Keys, Need, Rules},
 };
-use kv_types::{AdminRequest, AdminResponse, Fault, LeaseStatus, Overload, Request, Response};
+use kv_types::{AdminRequest, AdminResponse, Fault, LeaseStatus, Listed, Request, Response};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    Charge, Op, Operation, RequestContext, Service, batcher::Queue, renewal_check::Renewer,
+    Charge, Op, Operation, RequestContext, Service, batcher::Queue, listings::unexpected_listing,
+    renewal_check::Renewer,
 };
-use kv_node::auth::AuthContext;
+use kv_node::{auth::AuthContext, base::read_request::Listing};
 
 /// How long renewals are collected for one request. Each request costs a quorum round, and no renewal is urgent.
 const COALESCE_FOR: Duration = Duration::from_millis(10);
@@ -167,7 +168,6 @@ impl Service {
     }
 
     /// Reads a lease linearizably. Returns the store's revision and, if the lease exists, its keys, or none unless `with_keys`.
-    /// They are measured and charged before they are collected.
     ///
     /// # Errors
     /// The principal may not read one of the keys, there is no memory for them, or there is no leader.
@@ -179,56 +179,12 @@ impl Service {
         timeout: Duration,
     ) -> Result<(u64, Option<(Vec<Bytes>, Charge)>), Fault> {
         self.pace_read(ctx, Operation::Lease, timeout).await?;
-        let read = self.read_state(timeout, move |state| {
-            let lease = LeaseView::new(state, lease);
-            Ok((lease.exists()?, lease))
-        });
-        let (exists, lease) = read.await?;
-        if !(exists && with_keys) {
-            return Ok((lease.revision, exists.then(Default::default)));
-        }
-        let (revision, keys) = (lease.revision, self.lease_keys(ctx, lease, timeout).await?);
-        Ok((revision, Some(keys)))
-    }
-
-    async fn lease_keys(
-        &self,
-        ctx: &RequestContext,
-        lease: LeaseView,
-        timeout: Duration,
-    ) -> Result<(Vec<Bytes>, Charge), Fault> {
-        let (node, limit) = (self.local.node(), self.memory().total().capacity());
-        let (auth, payer) = (self.auth_of(ctx), ctx.payer());
-        let measured = self.read_blocking(move || {
-            let (mut count, mut bytes, mut checked) = (0, 0, auth.check_all([]));
-            for key in lease.keys()? {
-                let key = key?;
-                checked = checked.and_then(|()| auth.check(Need::Read(Keys::One(&key))));
-                // The list and its encoding exist at the same time.
-                (count, bytes) = (count + 1, bytes + size_of::<Bytes>() + 2 * key.len());
-                if checked.is_err() || bytes > limit {
-                    break;
-                }
-            }
-            Ok((lease, count, bytes, checked))
-        });
-        let (lease, count, bytes, checked) = measured.await?;
-        checked.inspect_err(|error| self.deny(ctx, Operation::Lease, "inspect_lease", error))?;
-        if bytes > limit {
-            return Err(Fault::ResponseExceedsMemory {
-                node,
-                size: bytes as u64,
-                limit: limit as u64,
-            });
-        }
-        let charge = tokio::time::timeout(timeout, payer.account.charge(payer.cost(bytes))).await;
-        let charge = charge.map_err(|_elapsed| Overload::ResponseMemory.at(node))?;
-        self.read_blocking(move || {
-            let mut keys = Vec::with_capacity(count);
-            lease.keys()?.try_for_each(|key| key.map(|key| keys.push(key)))?;
-            Ok((keys, charge))
-        })
-        .await
+        let listing = if with_keys { Listing::LeaseKeys(lease) } else { Listing::Lease(lease) };
+        let (Listed::Lease { revision, keys }, memory) = self.list(ctx, listing, timeout).await?
+        else {
+            return Err(unexpected_listing());
+        };
+        Ok((revision, keys.map(|keys| (keys, memory))))
     }
 
     /// Reads the store's revision and the sorted ids of all leases linearizably. Authorize a client before disclosing them.
@@ -236,17 +192,12 @@ impl Service {
     /// # Errors
     /// There is no leader.
     pub async fn lease_ids(&self, timeout: Duration) -> Result<(u64, Vec<u64>), Fault> {
-        self.read_state(timeout, |it| Reads(it).lease_ids()).await
-    }
-
-    pub(super) async fn read_state<T: Send + 'static>(
-        &self,
-        timeout: Duration,
-        read: impl FnOnce(&StateReader) -> Result<T, Fault> + Send + 'static,
-    ) -> Result<T, Fault> {
-        self.barrier(timeout).await?;
-        let state = self.state.clone();
-        self.read_blocking(move || read(&state)).await
+        let Listed::LeaseIds { revision, ids } =
+            self.list_internal(Listing::LeaseIds, timeout).await?
+        else {
+            return Err(unexpected_listing());
+        };
+        Ok((revision, ids))
     }
 
     async fn read_blocking<T: Send + 'static>(

@@ -22,6 +22,7 @@ mod defragment;
 mod inspect;
 mod leases;
 mod limits;
+mod listings;
 mod locks;
 mod long_polls;
 mod manage;

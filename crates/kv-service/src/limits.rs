@@ -133,7 +133,7 @@ impl Service {
         rates.admit(Demand { connection: ctx.conn.client.id, tolls, memory, patience })
     }
 
-    /// Charges a read that is served without being dispatched, and waits for its turn.
+    /// Charges a read that bypasses admission, and waits for its turn.
     ///
     /// # Errors
     /// The rate of its user does not admit it in time.
@@ -222,6 +222,8 @@ fn rate_of(operation: Operation, action: &Action) -> Option<Resource> {
     match action {
         Action::Write { .. } => (operation != Operation::Session).then_some(Resource::Writes),
         Action::Read(ReadRequest::Get(get)) if is_probe(&get.key) => None,
+        // Watches have a limit of their own, although a node that lags serves some of their polls as reads.
+        Action::Read(ReadRequest::Changes(..)) => None,
         Action::Read(ReadRequest::Members) | Action::Admin(AdminRequest::KeepAlive { .. }) => None,
         Action::Read(_) | Action::Admin(_) => Some(Resource::Reads),
     }

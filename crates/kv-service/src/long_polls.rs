@@ -92,6 +92,12 @@ impl LongPolls {
         }
     }
 
+    /// Returns whether a request belongs here. One that does not wait reads the history, which the leader serves if this node lags.
+    #[must_use]
+    pub fn accepts(&self, request: &WatchRequest) -> bool {
+        request.wait_ms > 0 || !self.service.dispatcher.lacks_history(request)
+    }
+
     /// Adds a request. The memory budget bounds those that are admitted; to bound the others, [poll](Self::poll_response) after each.
     pub fn push(
         &mut self,

@@ -4,25 +4,26 @@
 use std::time::Duration;
 
 use kv_node::{
-    base::events::EventKind,
+    base::{events::EventKind, read_request::Listing},
     monitor::{limits, survey},
 };
 use kv_state::{
-    Reads,
     access::{Keys, Need},
     command,
     level::{self, Level},
 };
 use kv_telemetry::audit::{Record, ResponseRecord};
 use kv_types::{
-    Fault, KeyRange, Limit, LimitChange, LimitUse, ManageRequest, ManageResponse, NodeQuery,
-    NodeReply, Outcome, Subject,
+    Fault, KeyRange, Limit, LimitChange, LimitUse, Listed, ManageRequest, ManageResponse,
+    NodeQuery, NodeReply, Outcome, Subject,
     takeover::{TakeoverRequest, TakeoverResponse},
+    ttl::CreatedLeases,
 };
 
 use super::{
     Operation, RequestContext, Service,
     admit::{Action, Pending},
+    listings::unexpected_listing,
 };
 
 /// The limits of one change that the timeline and the audit log name.
@@ -50,10 +51,8 @@ impl Service {
                 checked
                     .inspect_err(|error| self.deny(ctx, Operation::Admin, "list_limits", error))?;
                 // A backup must not miss a limit. Half of the client's time is left for another node.
-                self.barrier(timeout / 2).await?;
-                ManageResponse::Limits(
-                    limits::list(&self.monitor).await?.into_iter().map(|it| it.0).collect(),
-                )
+                let limits = self.current_limits(timeout / 2).await?;
+                ManageResponse::Limits(limits.into_iter().map(|it| it.0).collect())
             }
             ManageRequest::LimitUsage => ManageResponse::LimitUsage(self.limit_usage(ctx).await?),
             ManageRequest::ChangeLimits(change) => {
@@ -70,9 +69,11 @@ impl Service {
             ManageRequest::CreatedLeases { after, upto } => {
                 self.authorize(ctx, Operation::Lease, "list_leases", Need::Read(Keys::ALL))?;
                 self.pace_read(ctx, Operation::Lease, timeout).await?;
-                let read =
-                    self.read_state(timeout / 2, move |it| Reads(it).created_leases(after, upto));
-                ManageResponse::CreatedLeases(read.await?)
+                let read = self.list_internal(Listing::CreatedLeases { after, upto }, timeout / 2);
+                let Listed::CreatedLeases { upto, ttls_ms } = read.await? else {
+                    return Err(unexpected_listing());
+                };
+                ManageResponse::CreatedLeases(CreatedLeases { upto, ttls_ms })
             }
             ManageRequest::Takeover(request) => {
                 ManageResponse::Takeover(self.take_over(ctx, request).await?)
@@ -116,16 +117,27 @@ impl Service {
         result
     }
 
+    async fn current_limits(&self, timeout: Duration) -> Outcome<Vec<(Limit, Option<u64>)>> {
+        let Listed::Limits(limits) = self.list_internal(Listing::Limits, timeout).await? else {
+            return Err(unexpected_listing());
+        };
+        Ok(limits)
+    }
+
     /// An operator sees all limits. Another user sees their own, and those on the prefixes that they may use.
     async fn limit_usage(&self, ctx: &RequestContext) -> Outcome<Vec<LimitUse>> {
         self.authorize(ctx, Operation::Admin, "list_limits", Need::Something)?;
-        if self.view.role().leader.is_some() {
-            drop(self.barrier(USAGE_WAIT).await);
-        }
+        let limits = if self.view.role().leader.is_some()
+            && let Ok(limits) = self.current_limits(USAGE_WAIT).await
+        {
+            limits
+        } else {
+            limits::list(&self.monitor).await?
+        };
         let auth = self.auth_of(ctx);
         let sees_all = auth.permits(Need::Operate) || auth.permits(Need::Admin);
         let viewer = (!sees_all).then(|| ctx.principal.name());
-        let mut usage = limits::usage(&self.monitor, viewer).await?;
+        let mut usage = limits::usage(&self.monitor, limits, viewer).await;
         usage.retain(|it| match &it.limit.subject {
             _ if sees_all => true,
             Subject::Prefix(prefix) => {

@@ -212,12 +212,9 @@ impl<T> Subscription<T> {
         }
     }
 
-    /// Requests an [`Update::Synced`] at `revision` or later. It replaces an earlier request.
-    pub fn sync(&mut self, revision: u64) {
+    /// Requests an [`Update::Synced`] at `revision` or later. An earlier request must have had its update.
+    pub const fn sync(&mut self, revision: u64) {
         self.sync_from = Some(revision);
-        if self.limit.is_some_and(|limit| limit < revision) {
-            self.lift_limit();
-        }
     }
 
     /// Waits for the next update. Dropping the future loses nothing.

@@ -189,6 +189,14 @@ impl NodeView {
         self.consensus.leader_state.position(&applied).map_or(applied.revision, |it| it.revision)
     }
 
+    /// Like [`known_revision`](Self::known_revision), for the compaction revision.
+    #[must_use]
+    pub fn known_oldest_revision(&self) -> u64 {
+        let applied = self.applied();
+        let leader = self.consensus.leader_state.position(&applied);
+        leader.map_or(applied.oldest_revision, |it| it.oldest_revision)
+    }
+
     /// Returns whether this node has applied all that forwarded reads have shown.
     #[must_use]
     pub fn has_applied_forwarded(&self) -> bool {

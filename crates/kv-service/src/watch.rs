@@ -253,7 +253,7 @@ impl Service {
                 }
                 (Polled::NotCached, Turn::Read(reading)) => {
                     let read = ReadRequest::Changes(request.clone(), hold.clone());
-                    let jobs = iter::once(Job::Read(read, Arc::clone(&auth)));
+                    let jobs = iter::once(Job::LocalRead(read, Arc::clone(&auth)));
                     let deadline = next_deadline();
                     let batch = Batch::charged(node, iter::once(payer.clone()));
                     let batch = self.dispatcher.dispatch_to(batch, jobs, deadline, None);

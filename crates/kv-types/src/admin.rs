@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AccessBackup, AccessReport, BackupRequest, Backups, Growing, Inspection, KeyValue,
+    AccessBackup, AccessReport, BackupRequest, Backups, Growing, Inspection, KeyValue, Limit,
     MemberStatus, SpacePage, SpaceRequest, WireStamp,
 };
 
@@ -220,6 +220,36 @@ pub enum AdminResponse {
     Backups(Growing<Backups>),
     /// The space by key prefix.
     Space(Growing<SpacePage>),
+    /// A listing that a node has asked its leader for. No client receives it.
+    Listed(Listed),
+}
+
+/// The leases or the limits of one state.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Listed {
+    /// One lease.
+    Lease {
+        /// The store's revision.
+        revision: u64,
+        /// Its keys, if they were requested; `None` if the lease does not exist.
+        keys: Option<Vec<Bytes>>,
+    },
+    /// All leases.
+    LeaseIds {
+        /// The store's revision.
+        revision: u64,
+        /// Their ids, sorted.
+        ids: Vec<u64>,
+    },
+    /// The leases that some revisions have created.
+    CreatedLeases {
+        /// The revision up to which they are complete.
+        upto: u64,
+        /// Their ids, with their TTLs in milliseconds.
+        ttls_ms: Vec<(u64, u64)>,
+    },
+    /// The limits, with the usage of each counted prefix.
+    Limits(Vec<(Limit, Option<u64>)>),
 }
 
 /// A lease.

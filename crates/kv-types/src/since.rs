@@ -297,6 +297,7 @@ impl Since for AdminResponse {
             Self::Inspected(inspection) => inspection.since(),
             Self::LockKeys(_) | Self::Stamps(_) | Self::RevisionAt { .. } => 9,
             Self::Backups(_) | Self::Space(_) => 10,
+            Self::Listed(_) => crate::FORWARDED_READS_VERSION,
             Self::AccessBackup(backup) => backup.since(),
             Self::Access(report) => {
                 let roles = report.roles.iter();

@@ -40,7 +40,7 @@ impl Native for NativeConnection {
         self.run(batch.into_iter().map(|(timed, ttls)| Op { ttls, ..timed.into() }).collect()).await
     }
 
-    /// `NativeWatches` takes these calls before they get here.
+    /// `NativeWatches` takes all of these calls that may wait.
     async fn resume_watch(
         self,
         context: Context,
@@ -91,6 +91,10 @@ struct NativeWatches {
 }
 
 impl Watches for NativeWatches {
+    fn accepts(&self, watch: &WatchRequest) -> bool {
+        self.polls.accepts(watch)
+    }
+
     fn push(&mut self, id: u64, watch: WatchRequest, timeout: Duration, is_resumed: bool) {
         self.polls.push(id, self.connection.context(), watch, timeout, is_resumed);
     }

@@ -1,24 +1,29 @@
 //! Linearizable reads at a follower that is slow to apply the log.
 
-use std::{any::Any, time::Duration};
+use std::{any::Any, sync::Arc, time::Duration};
 
-use futures::future::join_all;
-use kv_client::{Consistency, prefix};
-use kv_test_client::{FrontEnd, Op, Rejection, Session, ok, value};
+use futures::{StreamExt as _, future::join_all};
+use kv_client::{Consistency, WatchEvent, prefix};
+use kv_client_core::internals::LeaseHistory as _;
+use kv_test_client::{FrontEnd, Op, Rejection, Session, Visitor, console::fields, ok, value};
 use kv_testbed::{Cluster, Links, Setup, until};
+use kv_types::{Limit, LimitChange, Resource, Subject};
 use raft_rpc::{
     AccessChange,
     etcd::{
         client::Channel,
         messages::{
-            LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MemberListRequest, MembersResponse,
-            Operation, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
+            LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+            MemberListRequest, MembersResponse, Nothing, Operation, RangeRequest, RangeResponse,
+            RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, Watching,
         },
     },
 };
+use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use crate::{
+    etcd::{create, next, watch},
     native::{Native, other_than},
     secured::Secured,
 };
@@ -64,7 +69,6 @@ fn follower_that_applies_nothing_serves_every_kind_of_read() {
             for number in 0..40 {
                 writer.put(format!("app/{number:02}"), value(300_000)).await.unwrap();
             }
-            let lease = writer.lease(Duration::from_secs(600)).await.unwrap().id();
             let written = writer.put("app/last", "1").await.unwrap().revision;
             let learner = writer.cluster().add_learner("127.0.0.9:2", "127.0.0.9:1").await;
             learner.unwrap();
@@ -89,14 +93,212 @@ fn follower_that_applies_nothing_serves_every_kind_of_read() {
             let request = MemberListRequest { linearizable: true };
             let listed = etcd.ask::<MembersResponse>("etcdserverpb.Cluster/MemberList", &request);
             assert_eq!(promptly(listed).await.unwrap().members.len(), 4);
-            let request = LeaseTimeToLiveRequest { id: lease.cast_signed(), keys: false };
-            let found =
-                etcd.ask::<LeaseTimeToLiveResponse>("etcdserverpb.Lease/LeaseTimeToLive", &request);
-            assert_eq!(promptly(found).await.unwrap().granted_ttl, 600);
+            assert_eq!(promptly(kv.cluster().members()).await.unwrap().members.len(), 4);
 
             assert!(cluster.parts(follower).state.applied().revision < written, "it does not lag");
         });
     }
+}
+
+/// Each read is the first since the follower has stopped, so it is already waiting when the lag is noticed.
+#[test]
+fn lagging_follower_serves_leases_and_limits() {
+    const TTL: Duration = Duration::from_secs(600);
+    for read in ["lease", "keys", "leases", "created leases", "limits", "usage"] {
+        Setup::nodes(3).run(async |cluster| {
+            let leader = cluster.leader().await;
+            let (writer, follower) = (cluster.client_of(leader), other_than(leader));
+            let (kv, etcd) = (cluster.client_of(follower), cluster.etcd(follower).await);
+            let limit =
+                Limit { subject: Subject::Prefix("app/".into()), resource: Resource::Keys, max: 9 };
+            writer.change_limits(LimitChange::Set(vec![limit.clone()])).await.unwrap();
+            cluster.converged().await;
+            let _pause = cluster.process(follower).pause(Some("kv-apply"));
+            let limit = Limit { max: 10, ..limit };
+            writer.change_limits(LimitChange::Set(vec![limit.clone()])).await.unwrap();
+            let written = writer.put("app/key", value(100_000)).ttl(TTL).await.unwrap().revision;
+            let lease = writer.get("app/key").await.unwrap().unwrap().lease;
+
+            match read {
+                "lease" | "keys" => {
+                    let request =
+                        LeaseTimeToLiveRequest { id: lease.cast_signed(), keys: read == "keys" };
+                    let found: LeaseTimeToLiveResponse =
+                        promptly(etcd.ask("etcdserverpb.Lease/LeaseTimeToLive", &request))
+                            .await
+                            .unwrap();
+                    assert_eq!(
+                        (found.granted_ttl, found.header.unwrap().revision),
+                        (600, written.cast_signed())
+                    );
+                    assert_eq!(found.keys, Vec::from_iter(request.keys.then_some("app/key")));
+                }
+                "leases" => {
+                    let found: LeaseLeasesResponse =
+                        promptly(etcd.ask("etcdserverpb.Lease/LeaseLeases", &Nothing::default()))
+                            .await
+                            .unwrap();
+                    assert_eq!(
+                        Vec::from_iter(found.leases.iter().map(|it| it.id)),
+                        [lease.cast_signed()]
+                    );
+                }
+                "created leases" => {
+                    let created = promptly(kv.created_leases(1, written)).await.unwrap();
+                    assert_eq!(created, [(lease, 600_000)].into());
+                }
+                "limits" => assert_eq!(promptly(kv.limits()).await.unwrap(), [limit]),
+                _ => assert_eq!(promptly(kv.limit_usage()).await.unwrap()[0].limit, limit),
+            }
+            assert!(cluster.parts(follower).state.applied().revision < written, "it does not lag");
+        });
+    }
+}
+
+#[test]
+fn lagging_follower_serves_the_history_and_starts_watches() {
+    Setup::nodes(3).run(async |cluster| {
+        let leader = cluster.leader().await;
+        let (writer, follower) = (cluster.client_of(leader), other_than(leader));
+        let first = writer.put("key", "").await.unwrap().revision;
+        cluster.converged().await;
+        let pause = cluster.process(follower).pause(Some("kv-apply"));
+        writer.put("key", value(100_000)).await.unwrap();
+        let last = writer.delete("key").await.unwrap().revision;
+
+        let (requests, mut responses) = watch(&cluster.etcd(follower).await).await;
+        requests.send(Watching::Create(create("key"))).await.unwrap();
+        let created = promptly(next(&mut responses)).await;
+        assert_eq!((created.created, created.header.unwrap().revision), (true, last.cast_signed()));
+
+        let console = Visitor::new(Arc::clone(cluster.connector()), cluster.endpoint(follower));
+        let (history, _pages) = promptly(console.all("history?key=key", "revisions")).await;
+        assert_eq!(fields(&history, "/kind"), json!(["deleted", "updated", "created"]));
+
+        // As `kvctl log` reads it.
+        let kv = cluster.client_of(follower);
+        let mut log = kv.watch(prefix("key")).from_revision(first).settled(last).open();
+        let mut revisions = Vec::new();
+        while revisions.len() < 3 {
+            if let WatchEvent::Changes { changes, .. } =
+                promptly(log.next()).await.unwrap().unwrap()
+            {
+                revisions.extend(changes.iter().map(|it| it.revision));
+            }
+        }
+        assert_eq!(revisions, [first, first + 1, last]);
+
+        drop(pause);
+        let later = writer.put("key", "").await.unwrap().revision;
+        let events = promptly(next(&mut responses)).await.events;
+        assert_eq!(events[0].kv.as_ref().unwrap().mod_revision, later.cast_signed());
+    });
+}
+
+#[test]
+fn lagging_follower_knows_the_compaction_of_the_leader() {
+    Setup::nodes(3).run(async |cluster| {
+        let leader = cluster.leader().await;
+        let (writer, follower) = (cluster.client_of(leader), other_than(leader));
+        cluster.converged().await;
+        let _pause = cluster.process(follower).pause(Some("kv-apply"));
+        let first = writer.put("key", value(100_000)).await.unwrap().revision;
+        let oldest = writer.put("key", "").await.unwrap().revision;
+        writer.delete("key").await.unwrap();
+        writer.compact(oldest).await.unwrap();
+
+        let (requests, mut responses) = watch(&cluster.etcd(follower).await).await;
+        let request = WatchCreateRequest { start_revision: first.cast_signed(), ..create("key") };
+        requests.send(Watching::Create(request)).await.unwrap();
+        assert!(promptly(next(&mut responses)).await.created);
+        assert_eq!(promptly(next(&mut responses)).await.compact_revision, oldest.cast_signed());
+
+        let console = Visitor::new(Arc::clone(cluster.connector()), cluster.endpoint(follower));
+        let (history, _pages) = promptly(console.all("history?key=key", "revisions")).await;
+        assert_eq!(fields(&history, "/kind"), json!(["deleted", "updated"]));
+    });
+}
+
+/// kube-apiserver asks for progress every 100 ms while a consistent list waits for its cache.
+#[test]
+fn follower_that_lags_steadily_answers_frequent_progress_requests() {
+    Setup::nodes(3).run(async |cluster| {
+        let leader = cluster.leader().await;
+        let (writer, follower) = (cluster.client_of(leader), other_than(leader));
+        let (requests, mut responses) = watch(&cluster.etcd(follower).await).await;
+        requests.send(Watching::Create(create("other"))).await.unwrap();
+        assert!(next(&mut responses).await.created);
+        cluster.network().throttle(&[leader], &[follower], 500_000);
+        writer.put("key", value(500_000)).await.unwrap();
+        let load = async {
+            loop {
+                writer.put("key", value(50_000)).await.unwrap();
+                requests.send(Watching::Progress(Default::default())).await.unwrap();
+                sleep(PROMPT / 5).await;
+            }
+        };
+        let answered = async {
+            for _ in 0..20 {
+                assert_eq!(next(&mut responses).await.watch_id, -1);
+            }
+        };
+        kv_runtime::select! {
+            never = load => never,
+            answered = timeout(20 * PROMPT, answered) => answered.expect("the requests starve"),
+        }
+    });
+}
+
+#[test]
+fn leader_that_applies_nothing_hands_over_and_forwards() {
+    Setup::nodes(3).run(async |cluster| {
+        let leader = cluster.leader().await;
+        let etcd = cluster.etcd(leader).await;
+        let writer = cluster.client_of(other_than(leader));
+        writer.put("app/first", "").await.unwrap();
+        let _pause = cluster.process(leader).pause(Some("kv-apply"));
+        writer.put("app/large", value(100_000)).await.unwrap();
+        let request = all_of("app");
+        let found = etcd.ask::<RangeResponse>("etcdserverpb.KV/Range", &request);
+        assert_eq!(timeout(6 * PROMPT, found).await.unwrap().unwrap().count, 2);
+    });
+}
+
+/// Runs `test` while one connection has a backlog of listings at a follower whose link takes 5 s for them.
+fn with_backlog_of_scans(test: impl AsyncFnOnce(&Cluster, u64, Box<dyn Any>), limit: Duration) {
+    Setup::nodes(3).run(async |cluster| {
+        let leader = cluster.leader().await;
+        let follower = other_than(leader);
+        let pause = Box::new(cluster.process(follower).pause(Some("kv-apply")));
+        cluster.client_of(leader).put("app/large", value(100_000)).await.unwrap();
+        let (greedy, request) = (cluster.etcd(follower).await, all_of("app"));
+        range(&greedy, request.clone()).await;
+        cluster.network().throttle(&[leader], &[follower], 4_000_000);
+        let list = || greedy.ask::<RangeResponse>("etcdserverpb.KV/Range", &request);
+        let lists = timeout(limit, join_all((0..200).map(|_| list())));
+        let test = async {
+            sleep(PROMPT).await;
+            test(cluster, follower, pause).await;
+        };
+        let (lists, ()) = tokio::join!(lists, test);
+        let counts = lists.expect("the listings are held").into_iter().map(|it| it.unwrap().count);
+        assert_eq!(Vec::from_iter(counts), [1; 200], "each lists the key");
+    });
+}
+
+#[test]
+fn forwarded_scans_take_turns() {
+    let test = async |cluster: &Cluster, follower, _pause: Box<dyn Any>| {
+        let (etcd, request) = (cluster.etcd(follower).await, all_of("lock"));
+        let listed = etcd.ask::<RangeResponse>("etcdserverpb.KV/Range", &request);
+        timeout(2 * PROMPT, listed).await.expect("it waits for the backlog").unwrap();
+    };
+    with_backlog_of_scans(test, 14 * PROMPT);
+}
+
+#[test]
+fn queued_scans_return_to_a_follower_that_has_caught_up() {
+    with_backlog_of_scans(async |_, _, pause| drop(pause), 5 * PROMPT);
 }
 
 #[test]

@@ -287,7 +287,7 @@ fn lagging_follower_reflects_writes_through_the_leader() {
         let hash = follower.send::<HashKvResponse>("Maintenance/HashKV", HashKvRequest::default());
         let ttl = follower.send::<HeaderResponse>("Lease/LeaseTimeToLive", LeaseRequest { id: 7 });
         let leases = follower.send::<HeaderResponse>("Lease/LeaseLeases", Nothing::default());
-        let watches = is_waiting(watches).await;
+        let hash = is_waiting(hash).await;
         drop(stall);
 
         let all = kv_runtime::spawn(join5(watches, progress, hash, ttl, leases));

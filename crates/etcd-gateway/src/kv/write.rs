@@ -118,16 +118,13 @@ impl Caller {
     }
 
     pub(crate) async fn compact(&self, request: CompactionRequest) -> GrpcResult<HeaderResponse> {
-        // A compaction through another node may not have been applied here yet. If this node lags, the write finds that out.
-        let applied = match request.revision > 0 && self.service().forwards_reads() {
-            true => self.view().applied(),
-            false => self.barrier().await?,
-        };
-        let (revision, oldest) = (unsigned(request.revision), applied.oldest_revision);
+        // A compaction through another node may not have been applied here yet.
+        let current = self.refresh().await?;
+        let (revision, oldest) = (unsigned(request.revision), self.view().known_oldest_revision());
         // If the oldest revision is 1, the store has never been compacted.
         if request.revision == 0 && oldest == 1 {
             self.authorize(Need::Operate)?;
-            return Ok(HeaderResponse { header: self.header(applied.revision) });
+            return Ok(HeaderResponse { header: self.header(current) });
         }
         if revision < oldest || revision == oldest && oldest > 1 {
             return Err(errors::compacted());

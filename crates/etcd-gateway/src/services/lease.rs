@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use bytes::Bytes;
 use etcd_wire::messages::{
     HeaderResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse,
     LeaseLeasesResponse, LeaseRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Nothing,
@@ -10,7 +9,6 @@ use etcd_wire::messages::{
 use futures::{Stream, StreamExt as _, stream};
 use kv_net::when_woken;
 use kv_runtime::entropy;
-use kv_service::{Charge, Operation};
 use kv_state::{LONG_TTL_MS_MAX, TTL_MS_MAX, access::Need, level::Level};
 use kv_types::{
     AdminRequest, AdminResponse, LeaseStatus, Request, Response, Threshold, WriteOperation,
@@ -139,64 +137,36 @@ impl Caller {
         } else {
             AdminRequest::Leases
         };
-        if !request.keys && self.service().forwards_reads() {
-            let paced = self.service().pace_read(&self.ctx, Operation::Lease, self.timeout).await;
-            paced.map_err(|error| self.status(&error))?;
-            // A lease that is alive was so before the lookup, and one that has ended stays so.
-            let before = self.refresh().await?;
-            let found = self.as_node().find_lease(lookup, lease).await?;
-            let revision = if found.is_some() { before } else { self.refresh().await? };
-            let response = self.lease_response(request.id, revision, found, Vec::new());
-            return Ok(Charged { response, memory: Charge::default() });
-        }
         // The keys and the revision are of one state. Only the remaining time comes from the leader.
         let read = self.service().lease(&self.ctx, lease, request.keys, self.timeout).await;
         let (mut revision, keys) = read.map_err(|error| self.status(&error))?;
         let mut found = None;
         if keys.is_some() {
-            found = self.as_node().find_lease(lookup, lease).await?;
+            found =
+                self.as_node().list_leases(lookup).await?.into_iter().find(|it| it.lease == lease);
             if found.is_none() {
                 // It has ended since, so report a state without it.
                 revision = self.refresh().await?;
             }
         }
         let (keys, memory) = keys.filter(|_| found.is_some()).unwrap_or_default();
-        Ok(Charged { response: self.lease_response(request.id, revision, found, keys), memory })
-    }
-
-    async fn find_lease(
-        &self,
-        lookup: AdminRequest,
-        lease: u64,
-    ) -> GrpcResult<Option<LeaseStatus>> {
-        Ok(self.list_leases(lookup).await?.into_iter().find(|it| it.lease == lease))
-    }
-
-    fn lease_response(
-        &self,
-        id: i64,
-        revision: u64,
-        found: Option<LeaseStatus>,
-        keys: Vec<Bytes>,
-    ) -> LeaseTimeToLiveResponse {
-        LeaseTimeToLiveResponse {
+        let response = LeaseTimeToLiveResponse {
             header: self.header(revision),
-            id,
+            id: request.id,
             // etcd reports a missing lease with a TTL of -1.
             ttl: found.map_or(-1, |it| signed(it.left_ms / 1_000)),
             granted_ttl: found.map_or(0, |it| seconds(it.ttl_ms)),
             keys,
-        }
+        };
+        Ok(Charged { response, memory })
     }
 
     pub(crate) async fn leases(&self, _request: Nothing) -> GrpcResult<LeaseLeasesResponse> {
         // The leader's listing authorizes and orders the leases, but has no revision. They are therefore read again with one.
         let listed = self.list_leases(AdminRequest::Leases).await?;
         let left_ms = BTreeMap::from_iter(listed.into_iter().map(|it| (it.lease, it.left_ms)));
-        let (revision, mut ids) = match self.service().forwards_reads() {
-            true => (self.refresh().await?, left_ms.keys().copied().collect()),
-            false => self.service().lease_ids(self.timeout).await.map_err(|it| self.status(&it))?,
-        };
+        let read = self.service().lease_ids(self.timeout).await;
+        let (revision, mut ids) = read.map_err(|error| self.status(&error))?;
         if !self.service().may_read_all(&self.ctx) {
             ids.retain(|id| left_ms.contains_key(id));
         }

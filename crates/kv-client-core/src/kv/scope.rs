@@ -140,6 +140,7 @@ impl Scope {
             | AdminResponse::RevisionAt { .. }
             | AdminResponse::Backups(_)
             | AdminResponse::Space(_)
+            | AdminResponse::Listed(_)
             | AdminResponse::Inspected(_) => Some(()),
         }
     }

@@ -83,9 +83,8 @@ impl Walk {
         from: Option<u64>,
         span: u64,
     ) -> Result<Self, Fault> {
-        let applied = store.catch_up().await?;
-        let at = applied.revision.min(from.unwrap_or(u64::MAX));
-        let oldest = applied.oldest_revision.max(1);
+        let at = store.refresh().await?.min(from.unwrap_or(u64::MAX));
+        let oldest = store.service.view().known_oldest_revision().max(1);
         Ok(Self { ranges, at, oldest, span, steps: 0, started: Instant::now() })
     }
 

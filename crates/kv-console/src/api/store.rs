@@ -4,10 +4,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kv_service::{Charge, Op, Operation, RequestContext, Service};
-use kv_state::{
-    access::{Keys, Need},
-    jobs::Applied,
-};
+use kv_state::access::{Keys, Need};
 use kv_types::{
     AdminRequest, AdminResponse, Change, Consistency, Fault, GetRequest, KeyRange, KeyValue,
     Permission, Projection, RangeRequest, Request, Response, WatchRequest,
@@ -84,14 +81,13 @@ impl<'a> Store<'a> {
         Ok(response)
     }
 
-    /// Returns this node's position, once it has applied every acknowledged write.
-    pub(super) async fn catch_up(&mut self) -> Result<Applied, Fault> {
-        let applied = match self.is_stale {
-            true => self.service.view().applied(),
-            false => self.service.barrier(TIMEOUT).await?,
+    /// Returns a revision that includes every acknowledged write. Later reads see at least that state.
+    pub(super) async fn refresh(&mut self) -> Result<u64, Fault> {
+        let revision = match self.is_stale {
+            true => self.service.view().applied().revision,
+            false => self.service.refresh(TIMEOUT).await?,
         };
-        self.revision = Some(applied.revision);
-        Ok(applied)
+        Ok(*self.revision.insert(revision))
     }
 
     /// Returns a key, and the memory for sending it.

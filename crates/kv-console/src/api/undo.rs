@@ -45,7 +45,7 @@ pub(super) async fn preview(store: &mut Store<'_>, query: Query<'_>) -> Result<V
         Some(unix_ms) => store.revision_at(unix_ms).await?,
         None => query.required_number("after")?,
     };
-    let revision = store.catch_up().await?.revision;
+    let revision = store.refresh().await?;
     let upto = query.number("upto")?.unwrap_or(revision);
     let plan = Plan::new(store, &query.bytes("prefix")?, [after, upto], revision).await?;
     let describe = |step: &Step| json!({ "key": base64(&step.key), "action": step.action.name() });
@@ -67,7 +67,7 @@ pub(super) async fn transaction(
 ) -> Result<Transaction, Fault> {
     let period = [query.required_number("after")?, query.required_number("upto")?];
     let (prefix, revision) = (query.bytes("prefix")?, query.required_number("revision")?);
-    store.catch_up().await?;
+    store.refresh().await?;
     let steps = Plan::new(store, &prefix, period, revision).await?.steps.into_iter();
     let (when, then) = steps
         .map(|Step { key, seen, value, .. }| {

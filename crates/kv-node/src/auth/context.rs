@@ -347,8 +347,8 @@ impl AuthContext {
             ReadRequest::Access | ReadRequest::AccessBackup => self.check_export(),
             ReadRequest::Backups if self.permits(Need::Operate) => self.check(Need::Operate),
             ReadRequest::Backups | ReadRequest::Held(_) => self.check(Need::Read(Keys::ALL)),
-            // The response is filtered.
-            ReadRequest::LockKeys(_) => self.check(Need::Something),
+            // Their responses are filtered or checked.
+            ReadRequest::LockKeys(_) | ReadRequest::Listing(_) => self.check(Need::Something),
             ReadRequest::Changes(request, _) => {
                 self.check_all(request.ranges.iter().map(|range| Need::Read(Keys::Range(range))))
             }

@@ -105,6 +105,11 @@ impl<T> FairQueue<T> {
         None
     }
 
+    /// Returns the next job without waiting, for a consumer that limits its jobs in progress itself.
+    pub(crate) fn try_pop(&self) -> Option<T> {
+        self.state.lock().take(0, 0, VecDeque::pop_front).map(|(_client, job)| job)
+    }
+
     /// Ends the consumers, and drops the waiting jobs.
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();

@@ -47,6 +47,28 @@ pub enum ReadRequest {
     Held(Box<Self>),
     /// The expiry that a token has been extended to. It is returned as a count of milliseconds since the Unix epoch, or 0.
     TokenExpiry(TokenId),
+    /// Leases or limits.
+    Listing(Listing),
+}
+
+/// The request for a [`Listed`](kv_types::Listed).
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Listing {
+    /// Whether a lease exists.
+    Lease(u64),
+    /// A lease with its keys.
+    LeaseKeys(u64),
+    /// The ids of all leases.
+    LeaseIds,
+    /// The leases that a range of revisions has created.
+    CreatedLeases {
+        /// The revision before the range.
+        after: u64,
+        /// Its last revision.
+        upto: u64,
+    },
+    /// The limits.
+    Limits,
 }
 
 impl ReadRequest {
@@ -65,6 +87,7 @@ impl ReadRequest {
             }
             Self::Changes(..) | Self::Held(_) | Self::Stamps(_) | Self::LockKeys(None) => true,
             Self::Space(_) => true,
+            Self::Listing(listing) => !matches!(listing, Listing::Lease(_)),
             Self::Get(_) | Self::LockKeys(Some(_)) | Self::RevisionAt(_) => false,
             Self::Members | Self::Access | Self::AccessBackup | Self::Backups => false,
             Self::Barrier | Self::TokenExpiry(_) => false,
@@ -81,7 +104,7 @@ impl ReadRequest {
             Self::Members | Self::Access | Self::AccessBackup => Consistency::Linearizable,
             Self::LockKeys(_) | Self::Stamps(_) | Self::RevisionAt(_) => Consistency::Linearizable,
             Self::Barrier | Self::Backups | Self::Held(_) => Consistency::Linearizable,
-            Self::TokenExpiry(_) => Consistency::Linearizable,
+            Self::TokenExpiry(_) | Self::Listing(_) => Consistency::Linearizable,
             // A watch request carries its own position.
             Self::Changes(..) => Consistency::Stale { max_age_ms: None },
         }
@@ -126,8 +149,12 @@ mod tests {
             ReadRequest::Backups,
             ReadRequest::Held(Box::new(get)),
             ReadRequest::TokenExpiry(TokenId { user: 3, expires: 9 }),
+            ReadRequest::Listing(Listing::Limits),
         ];
-        assert_eq!(requests.map(|it| it.encode()[0]), [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 13, 14]);
+        assert_eq!(
+            requests.map(|it| it.encode()[0]),
+            [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 13, 14, 15]
+        );
     }
 
     #[test]

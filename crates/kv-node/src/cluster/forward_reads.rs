@@ -1,12 +1,12 @@
 //! Forwards the reads of a follower that is slow to apply the log.
 //!
 //! Lookups and scans each have a queue and a connection, so that stalled writes and large responses delay no lookup. The leader
-//! serves them linearizably. This node authorizes and charges each response as if it had read it, after adopting the leader's users and
-//! roles if they are newer than its own.
+//! serves them linearizably, and sees this node as one client, so scans take their turns here. This node authorizes and charges each
+//! response as if it had read it, after adopting the leader's users and roles if they are newer than its own.
 //!
-//! A read has no effect, so after any failure of the connection it is simply routed again.
+//! A read has no effect, so it is simply routed again after any failure of the connection, or if this node catches up before it is sent.
 
-use std::time::Duration;
+use std::{iter, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use kv_state::access::LiveAccess;
@@ -25,20 +25,31 @@ use super::{
     ClusterHandle,
     forward::{Route, millis},
 };
-use crate::handle::{leader_state::Position, pending::ReadJob};
+use crate::{
+    base::fair_queue::{Client, FairQueue, Shed},
+    handle::{leader_state::Position, pending::ReadJob},
+};
 
 /// The number of jobs that may be queued for one peer. Further ones are rejected as overloaded.
 const QUEUE_JOBS: usize = 16_384;
-/// The maximum number of calls in flight to one peer.
-const IN_FLIGHT_MAX: Threshold = Threshold::new("forwarded read calls", 64);
-/// Jobs share a call until it has this many reads.
+/// The maximum number of calls with lookups in flight to one peer.
+const LOOKUP_CALLS_MAX: Threshold = Threshold::new("forwarded read calls", 64);
+/// The same for scans. Those in flight are past their turn, and their responses share the link with the log that this node lacks.
+const SCAN_CALLS_MAX: Threshold = Threshold::new("forwarded scans", 16);
+/// Lookups share a call until it has this many reads.
 const CALL_READS: usize = 256;
 
 /// The sending ends of two [`ReadLane`]s.
 #[derive(Clone, Debug)]
 pub(crate) struct ReadForwarder {
-    lookups: mpsc::Sender<ReadJob>,
-    scans: mpsc::Sender<ReadJob>,
+    lookups: LaneSender,
+    scans: LaneSender,
+}
+
+#[derive(Clone, Debug)]
+struct LaneSender {
+    queue: Arc<FairQueue<ReadJob>>,
+    wake: mpsc::Sender<()>,
 }
 
 impl ClusterHandle {
@@ -56,25 +67,37 @@ impl ClusterHandle {
 
 impl ReadForwarder {
     pub(super) fn new(route: &Route) -> (Self, [ReadLane; 2]) {
-        let (lookups, lookup_queue) = mpsc::channel(QUEUE_JOBS);
-        let (scans, scan_queue) = mpsc::channel(QUEUE_JOBS);
-        let lane = |queue| ReadLane { route: route.clone(), queue };
-        (Self { lookups, scans }, [lookup_queue, scan_queue].map(lane))
+        let lane = |calls_max: Threshold| {
+            let (queue, (wake, woken)) =
+                (Arc::new(FairQueue::new(QUEUE_JOBS, 1)), mpsc::channel(1));
+            let sender = LaneSender { queue: Arc::clone(&queue), wake };
+            (sender, ReadLane { route: route.clone(), queue, woken, calls_max: calls_max.get() })
+        };
+        let [(lookups, lookup_lane), (scans, scan_lane)] =
+            [LOOKUP_CALLS_MAX, SCAN_CALLS_MAX].map(lane);
+        (Self { lookups, scans }, [lookup_lane, scan_lane])
     }
 
     /// Queues the reads of one call to `node`.
     pub(crate) fn send(&self, node: u64, job: ReadJob) {
-        let queue = if job.has_scan() { &self.scans } else { &self.lookups };
-        if let Err(rejected) = queue.try_send(job) {
-            rejected.into_inner().fail(&Overload::ReadQueue.at(node));
+        let (lane, client) = match job.has_scan() {
+            true => (&self.scans, job.client()),
+            false => (&self.lookups, Client::default()),
+        };
+        if let Err(Shed::Full(shed) | Shed::Closed(shed)) = lane.queue.push(client, job) {
+            shed.fail(&Overload::ReadQueue.at(node));
         }
+        // If the channel is full, the lane has yet to take an earlier wake-up.
+        _ = lane.wake.try_send(());
     }
 }
 
 /// The queue of reads for one peer.
 pub(super) struct ReadLane {
     route: Route,
-    queue: mpsc::Receiver<ReadJob>,
+    queue: Arc<FairQueue<ReadJob>>,
+    woken: mpsc::Receiver<()>,
+    calls_max: usize,
 }
 
 /// One connection of a lane.
@@ -89,35 +112,32 @@ struct Session<'a> {
 impl ReadLane {
     /// Runs until every [`ReadForwarder`] is dropped.
     pub(super) async fn run(mut self) {
-        let mut jobs = Vec::new();
-        while self.queue.recv_many(&mut jobs, QUEUE_JOBS).await > 0 {
+        while self.woken.recv().await.is_some() {
             if let Some((Connection { client, dispatch, .. }, _backlog)) =
                 self.route.connect().await
                 && let Some(client) = client.into_typed()
             {
-                self.serve(client, dispatch, &mut jobs).await;
+                self.serve(client, dispatch).await;
             }
-            jobs.drain(..).for_each(|job| job.fail(&unreachable(&self.route.cluster)));
+            turn_back(&self.queue, &self.route.cluster);
         }
     }
 
-    /// Forwards `jobs` and their successors until the connection ends, or the peer loses leadership with calls in flight.
-    async fn serve(
-        &mut self,
-        client: LeaderClient,
-        mut dispatch: impl Future + Unpin,
-        jobs: &mut Vec<ReadJob>,
-    ) {
-        let Self { route, queue } = self;
+    /// Forwards jobs until the connection ends, or the peer loses leadership with calls in flight.
+    async fn serve(&mut self, client: LeaderClient, mut dispatch: impl Future + Unpin) {
+        let Self { route, queue, woken, calls_max } = self;
         let session =
             Session { cluster: &route.cluster, peer: route.peer, client, fetching: Mutex::new(()) };
         let mut broken = Box::pin(route.link_broken());
         let mut in_flight = FuturesUnordered::new();
         loop {
-            while in_flight.len() < IN_FLIGHT_MAX.get()
-                && let Some(call) = next_call(jobs)
+            while in_flight.len() < *calls_max
+                && let Some(call) = next_call(queue)
             {
                 in_flight.push(session.forward(call));
+            }
+            if !route.cluster.consensus.data_age.delays_reads() {
+                turn_back(queue, &route.cluster);
             }
             kv_runtime::select! {
                 biased;
@@ -125,7 +145,7 @@ impl ReadLane {
                 _ended = &mut dispatch => break,
                 () = &mut broken => break,
                 () = route.replaced(), if !in_flight.is_empty() => break,
-                count = queue.recv_many(jobs, CALL_READS), if jobs.is_empty() => if count == 0 {
+                woken = woken.recv() => if woken.is_none() {
                     break;
                 },
             }
@@ -137,14 +157,22 @@ impl ReadLane {
 }
 
 /// Removes the jobs of the next call. A call is answered as a whole, so a scan travels alone.
-fn next_call(jobs: &mut Vec<ReadJob>) -> Option<Vec<ReadJob>> {
-    let mut reads = 0;
-    let lookups = jobs.iter().take_while(|job| {
+fn next_call(queue: &FairQueue<ReadJob>) -> Option<Vec<ReadJob>> {
+    let first = queue.try_pop()?;
+    let (is_scan, mut reads, mut jobs) = (first.has_scan(), first.len(), vec![first]);
+    while !is_scan
+        && reads < CALL_READS
+        && let Some(job) = queue.try_pop()
+    {
         reads += job.len();
-        reads <= CALL_READS && !job.has_scan()
-    });
-    let count = lookups.count().max(1);
-    (!jobs.is_empty()).then(|| jobs.drain(..count).collect())
+        jobs.push(job);
+    }
+    Some(jobs)
+}
+
+/// Fails the jobs that have not been sent, so that they are routed again.
+fn turn_back(queue: &FairQueue<ReadJob>, cluster: &ClusterHandle) {
+    iter::from_fn(|| queue.try_pop()).for_each(|job| job.fail(&unreachable(cluster)));
 }
 
 /// Returns the error after which a read is routed again.
@@ -182,12 +210,12 @@ impl Session<'_> {
         let batch = Vec::from_iter(reads().map(|read| read.request.encode()));
         self.cluster.telemetry.metrics.forwarded.add(batch.len() as u64);
         let call = call_within(left(), |context| self.client.read(context, batch, millis(left())));
-        let Reads { outcomes, index, revision, access_epoch, membership } =
+        let Reads { outcomes, index, revision, oldest_revision, access_epoch, membership } =
             call.await.map_err(|error| self.failed(&error))??;
         self.adopt_access(first.auth.live(), access_epoch, left()).await?;
         let membership = membership.map(decode_membership).transpose();
         self.cluster.consensus.leader_state.record(
-            Position { index: LogIndex(index), revision },
+            Position { index: LogIndex(index), revision, oldest_revision },
             membership.map_err(|error| self.failed(&error))?,
         );
         Ok(outcomes)

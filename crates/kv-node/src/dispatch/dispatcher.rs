@@ -17,7 +17,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use kv_replica::{Proposal, pipeline::Claim};
 use kv_state::level::{self, Level};
-use kv_types::{AdminRequest, Consistency, Fault, Outcome, Overload, Response};
+use kv_types::{AdminRequest, Consistency, Fault, Outcome, Overload, Response, WatchRequest};
 use raft_core::{LogIndex, Micros, NodeId};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -117,6 +117,13 @@ impl Dispatcher {
                     let (consistency, read) =
                         (request.consistency(), Read { index, request, auth });
                     match self.route_read(consistency) {
+                        Ok(_)
+                            if !is_local
+                                && let ReadRequest::Changes(watch, _) = &read.request
+                                && self.lacks_history(watch) =>
+                        {
+                            linearizable.push(read)
+                        }
                         Ok(Consistency::Linearizable) if is_local => local.push(read),
                         Ok(Consistency::Linearizable) => linearizable.push(read),
                         Ok(Consistency::AtLeast(revision)) if is_local => {
@@ -152,6 +159,13 @@ impl Dispatcher {
             }
         }
         batch
+    }
+
+    /// Returns whether this node lags, and has yet to apply the history that a watch asks for. A read of it is then linearizable.
+    pub fn lacks_history(&self, watch: &WatchRequest) -> bool {
+        let applied = self.gate.applied();
+        watch.after >= applied.revision
+            && (self.forwards_reads() || self.consensus.leader_state.position(&applied).is_some())
     }
 
     /// Requests a read index for `job`, which then waits for it in the gate.

@@ -13,6 +13,8 @@ pub struct Position {
     pub index: LogIndex,
     /// The revision at that index.
     pub revision: u64,
+    /// The compaction revision at that index.
+    pub oldest_revision: u64,
 }
 
 /// The latest reports. They matter only until this node has applied their index.

@@ -55,12 +55,13 @@ pub async fn list(monitor: &Monitor) -> Result<Vec<(Limit, Option<u64>)>, Fault>
         .map_err(|_cancelled| Fault::ShuttingDown { node })?
 }
 
-/// Returns the limits with their highest usage at any node. With `viewer`, a default has the usage of that user alone.
-///
-/// # Errors
-/// As for [`list`].
-pub async fn usage(monitor: &Arc<Monitor>, viewer: Option<&str>) -> Result<Vec<LimitUse>, Fault> {
-    let (limits, of_users) = (list(monitor).await?, Arc::clone(&monitor.auth.live.limits()));
+/// Returns `limits` with their highest usage at any node. With `viewer`, a default has the usage of that user alone.
+pub async fn usage(
+    monitor: &Arc<Monitor>,
+    limits: Vec<(Limit, Option<u64>)>,
+    viewer: Option<&str>,
+) -> Vec<LimitUse> {
+    let of_users = Arc::clone(&monitor.auth.live.limits());
     let mut highest = BTreeMap::<(Subject, Resource), (u64, String)>::new();
     let replies =
         if of_users.is_empty() { Vec::new() } else { survey(monitor, Survey::Users).await };
@@ -87,7 +88,7 @@ pub async fn usage(monitor: &Arc<Monitor>, viewer: Option<&str>) -> Result<Vec<L
         let user = (used > 0 && limit.subject == Subject::EveryUser).then_some(user);
         LimitUse { limit, used: Some(used), user }
     };
-    Ok(limits.into_iter().map(complete).collect())
+    limits.into_iter().map(complete).collect()
 }
 
 /// Keeps a name from controlling the terminal that shows the metrics.

@@ -273,6 +273,7 @@ impl Leader for ForwardService {
             outcomes,
             index: applied.index.0,
             revision: applied.revision,
+            oldest_revision: applied.oldest_revision,
             access_epoch: self.dispatcher.auth.live.epoch(),
             membership,
         })

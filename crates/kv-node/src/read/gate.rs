@@ -126,6 +126,7 @@ impl ReadGate {
             | ReadRequest::Space(_)
             | ReadRequest::Held(_)
             | ReadRequest::TokenExpiry(_)
+            | ReadRequest::Listing(_)
             | ReadRequest::Changes(..) => None,
         })
     }

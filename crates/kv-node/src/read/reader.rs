@@ -2,15 +2,15 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_state::{Reads, ResponseAccount, StateReader, answer_bytes, read_on_account};
+use kv_state::{LeaseView, Reads, ResponseAccount, StateReader, answer_bytes, read_on_account};
 use kv_telemetry::Telemetry;
-use kv_types::{AdminResponse, Fault, Growing, Outcome, Overload, Response};
+use kv_types::{AdminResponse, Fault, Growing, Listed, Outcome, Overload, Response};
 use tokio::time::Instant;
 
 use crate::{
     base::{
         holds::Hold,
-        read_request::{CAUGHT_UP, ReadRequest},
+        read_request::{CAUGHT_UP, Listing, ReadRequest},
     },
     cluster::ClusterHandle,
     handle::pending::ReadJob,
@@ -32,6 +32,8 @@ pub(crate) struct Reader {
     pub(crate) answer_bytes_max: usize,
     /// The limit on the memory of one revision's events.
     pub(crate) revision_bytes_max: usize,
+    /// The limit on the memory of a lease's keys.
+    pub(crate) listing_bytes_max: usize,
     pub(crate) gate: Arc<ReadGate>,
 }
 
@@ -127,6 +129,9 @@ impl Reader {
                 revision: self.state.applied().revision,
                 count: self.state.access().token_expiry_ms(*token).unwrap_or(0),
             }),
+            ReadRequest::Listing(listing) => {
+                Ok(Response::Admin(AdminResponse::Listed(self.list(*listing, account, until)?)))
+            }
             ReadRequest::Access => {
                 let report = self.state.access().now().report();
                 Ok(Response::Admin(AdminResponse::Access(Growing(report))))
@@ -148,6 +153,29 @@ impl Reader {
                 revision: self.state.applied().revision,
                 members: kv_replica::members(self.cluster.current().membership()),
             })),
+        }
+    }
+
+    fn list(
+        &self,
+        listing: Listing,
+        account: &dyn ResponseAccount,
+        until: std::time::Instant,
+    ) -> Outcome<Listed> {
+        let state = &self.state;
+        match listing {
+            Listing::Lease(lease) => LeaseView::new(state, lease).list(),
+            Listing::LeaseKeys(lease) => {
+                LeaseView::new(state, lease).list_with_keys(account, self.listing_bytes_max, until)
+            }
+            Listing::LeaseIds => {
+                Reads(state).lease_ids().map(|(revision, ids)| Listed::LeaseIds { revision, ids })
+            }
+            Listing::CreatedLeases { after, upto } => {
+                let created = Reads(state).created_leases(after, upto)?;
+                Ok(Listed::CreatedLeases { upto: created.upto, ttls_ms: created.ttls_ms })
+            }
+            Listing::Limits => state.limits().map(Listed::Limits),
         }
     }
 }

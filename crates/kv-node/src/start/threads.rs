@@ -51,6 +51,7 @@ impl Threads {
             telemetry: Arc::clone(telemetry),
             answer_bytes_max: FrameLimits::of(config).client / 2,
             revision_bytes_max: memory.revision_bytes_max(),
+            listing_bytes_max: memory.total().capacity(),
             gate: Arc::clone(gate),
         };
         for _ in 0..config.storage.reader_threads.max(1) {

@@ -1,9 +1,9 @@
 //! Reads leases together with the revision of the state that holds them.
 
-use std::{iter, ops::Bound};
+use std::{iter, ops::Bound, time::Instant};
 
 use bytes::Bytes;
-use kv_types::Fault;
+use kv_types::{Fault, Listed, Overload};
 use lsm_store::View;
 
 use crate::{
@@ -12,7 +12,11 @@ use crate::{
         lease::{ATTACHMENT_BYTES, LEASE_PREFIX, attachment, attachments_end, lease_key},
         partitions::META,
     },
-    read::reader::{Reads, StateReader},
+    read::{
+        reader::{Reads, StateReader},
+        response_size::listed_key_bytes,
+        txn_response::ResponseAccount,
+    },
     txn::compare,
 };
 
@@ -75,6 +79,42 @@ impl LeaseView {
             }
             Err(error) => Some(Err(reader.storage(&error))),
         }))
+    }
+
+    /// Lists the lease without its keys.
+    ///
+    /// # Errors
+    /// `Storage`.
+    pub fn list(&self) -> Result<Listed, Fault> {
+        Ok(Listed::Lease { revision: self.revision, keys: self.exists()?.then(Vec::new) })
+    }
+
+    /// Lists the lease with its keys, which are charged to `account` before they are collected.
+    ///
+    /// # Errors
+    /// They take more than `memory_max`, `account` lacks memory, the `deadline` has passed, or `Storage`.
+    pub fn list_with_keys(
+        &self,
+        account: &dyn ResponseAccount,
+        memory_max: usize,
+        deadline: Instant,
+    ) -> Result<Listed, Fault> {
+        let (node, mut count, mut bytes) = (self.reader.node, 0, 0);
+        for key in self.keys()? {
+            (count, bytes) = (count + 1, bytes + listed_key_bytes(&key?));
+            if bytes > memory_max {
+                let (size, limit) = (bytes as u64, memory_max as u64);
+                return Err(Fault::ResponseExceedsMemory { node, size, limit });
+            }
+            self.reader.check_deadline(Some(deadline), count as u64)?;
+        }
+        if !account.reserve(bytes) {
+            account.defer(bytes);
+            return Err(Overload::ResponseMemory.at(node));
+        }
+        let mut keys = Vec::with_capacity(count);
+        self.keys()?.try_for_each(|key| key.map(|key| keys.push(key)))?;
+        Ok(Listed::Lease { revision: self.revision, keys: self.exists()?.then_some(keys) })
     }
 }
 

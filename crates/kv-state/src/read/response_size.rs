@@ -4,7 +4,10 @@
 //! from feature level 4 on, before it writes. That check must be deterministic, so it leaves out reads of the past, which a node
 //! may have compacted when it replays its log, and pages, whose size is a setting. `WRITTEN_BYTES_MAX` leaves room for those.
 
-use kv_types::{AdminResponse, Change, Fault, KeyValue, LeaseStatus, Outcome, Overload, Response};
+use bytes::Bytes;
+use kv_types::{
+    AdminResponse, Change, Fault, KeyValue, LeaseStatus, Listed, Outcome, Overload, Response,
+};
 
 use crate::{
     limits::TRANSACTION_BYTES_MAX,
@@ -21,6 +24,11 @@ const FREE_RESULTS: usize = 128;
 /// Returns the size of a key and its value in a response.
 pub(crate) const fn item_bytes(key: &[u8], value: &[u8]) -> usize {
     key.len() + value.len() + ITEM_OVERHEAD_BYTES
+}
+
+/// Returns the memory of a key in the listing of a lease. The list and its encoding exist at the same time.
+pub(crate) const fn listed_key_bytes(key: &[u8]) -> usize {
+    size_of::<Bytes>() + 2 * key.len()
 }
 
 /// The fixed cost of a watch event.
@@ -103,6 +111,9 @@ pub fn memory_bytes(response: &Response) -> usize {
         }
         Response::Changes { changes, .. } => return changes.iter().map(event_bytes).sum(),
         Response::Admin(AdminResponse::Leases(leases)) => leases.len() * size_of::<LeaseStatus>(),
+        Response::Admin(AdminResponse::Listed(Listed::Lease { keys: Some(keys), .. })) => {
+            keys.iter().map(|key| listed_key_bytes(key)).sum()
+        }
         Response::Admin(AdminResponse::Space(page)) => page
             .prefixes
             .iter()

@@ -74,6 +74,7 @@ pub(crate) fn watch(
         ended: BTreeSet::new(),
         next_id: 0,
         progress_requests: 0,
+        syncing: 0,
         notify_at: None,
     };
     // The task ends when the receiver is dropped.
@@ -110,7 +111,9 @@ struct Watches {
     /// Watches that the server has ended. As in etcd, a client that cancels one of them gets a response.
     ended: BTreeSet<i64>,
     next_id: i64,
+    /// The progress requests without a response, of which the sync in progress covers the first `syncing`.
     progress_requests: u64,
+    syncing: u64,
     /// The next tick of the progress notifications, if a watch wants them.
     notify_at: Option<Instant>,
 }
@@ -127,7 +130,7 @@ impl Watches {
         });
         let _counted = self.caller.service().etcd_metrics().watch_streams.hold(1);
         let caller = self.caller.clone();
-        let mut batches = pin!(requests::batches(requests, || caller.catch_up()).fuse());
+        let mut batches = pin!(requests::batches(requests, || caller.try_refresh()).fuse());
         loop {
             let handled = kv_runtime::select! {
                 biased;
@@ -215,9 +218,19 @@ impl Watches {
         Ok(())
     }
 
-    /// Responds to all pending progress requests.
+    /// Starts a sync for the progress requests. One in progress keeps its revision, or a node that lags might never reach it.
+    fn start_sync(&mut self) {
+        if self.syncing == 0 && self.progress_requests > 0 {
+            self.syncing = self.progress_requests;
+            self.subscription.sync(self.caller.revision());
+        }
+    }
+
+    /// Responds to the progress requests that a sync has covered.
     async fn send_progress(&mut self, revision: u64) -> Result<(), Disconnected> {
-        let requests = std::mem::take(&mut self.progress_requests);
+        let requests = std::mem::take(&mut self.syncing);
+        self.progress_requests -= requests;
+        self.start_sync();
         // As in etcd, send nothing if there is no watch, or if a watch would resume before its start revision.
         if self
             .subscription
@@ -257,10 +270,7 @@ impl Watches {
             match request.map(|it| it.request) {
                 Ok(Some(Watching::Create(create))) => self.create(create).await?,
                 Ok(Some(Watching::Cancel(cancel))) => self.cancel(cancel.watch_id).await?,
-                Ok(Some(Watching::Progress(_))) => {
-                    self.progress_requests += 1;
-                    self.subscription.sync(self.caller.revision());
-                }
+                Ok(Some(Watching::Progress(_))) => self.progress_requests += 1,
                 Ok(None) => {}
                 Err(status) => {
                     self.send(Outgoing::Error(status)).await?;
@@ -268,6 +278,7 @@ impl Watches {
                 }
             }
         }
+        self.start_sync();
         Ok(())
     }
 
@@ -277,7 +288,7 @@ impl Watches {
             Err(reason) => return self.reject(reason).await,
         };
         // In this order: the revision must not follow a compaction that the watch is not checked against.
-        let (now, oldest) = (self.caller.revision(), self.caller.view().applied().oldest_revision);
+        let (now, oldest) = (self.caller.revision(), self.caller.view().known_oldest_revision());
         // If a compaction has passed it meanwhile, the watch starts in the later state.
         let now = now.max(oldest);
         let after = request.start_revision.cast_unsigned().checked_sub(1).unwrap_or(now);
