@@ -289,6 +289,7 @@ async fn smallest_node_has_room_for_the_largest_transaction_and_its_events() {
         key: "k/".into(),
         range_end: "k0".into(),
         prev_kv: true,
+        fragment: true,
         ..Default::default()
     };
     let requests = stream::iter([WatchRequest { request: Some(Watching::Create(create)) }]);
@@ -299,10 +300,13 @@ async fn smallest_node_has_room_for_the_largest_transaction_and_its_events() {
 
     let puts = items().map(|(key, value)| put(key, value));
     client.txn().then(puts).commit().await.unwrap();
-    assert_eq!(responses.next().await.unwrap().unwrap().events.len(), 16);
-    // The code of a test build takes several times that of a release.
+    let mut events = 0;
+    while events < 16 {
+        events += responses.next().await.unwrap().unwrap().events.len();
+    }
+    // Without the program's code. It is about 117 MiB, and a flush that coincides may add a tenth.
     let heap = status_bytes(&cluster, 1, "VmHWM:") - status_bytes(&cluster, 1, "RssFile:");
-    assert!(heap < 128 * MIB, "{} MiB", heap / MIB);
+    assert!(heap < 140 * MIB, "{} MiB", heap / MIB);
 }
 
 #[tokio::test(flavor = "multi_thread")]
