@@ -177,7 +177,7 @@ counts! {
     repairs: "repairs",
     /// Running nodes that repaired their tables in place.
     tables_repaired: "tables repaired in place",
-    /// Runs that ended with damaged tables on most members, and recovered.
+    /// Runs in which most members knew of damaged tables at once, and recovered.
     majorities_repaired: "damaged majorities repaired",
     /// Runs that ended early, because damage may have destroyed the last copy of something.
     last_copies_lost: "runs without an intact copy",

@@ -67,9 +67,16 @@ impl World {
 
     /// Wakes the repair thread if the engine knows of damage.
     pub(super) fn notice_damage(&mut self, node: usize) {
-        if self.nodes[node].machine.as_ref().is_some_and(|it| it.state_reader.is_damaged()) {
+        if self.knows_of_damage(node) {
+            let members = self.members();
+            let damaged = members.iter().filter(|it| self.knows_of_damage(**it)).count();
+            self.had_damaged_majority |= 2 * damaged > members.len();
             self.repair_after(node, 0);
         }
+    }
+
+    fn knows_of_damage(&self, node: usize) -> bool {
+        self.nodes[node].machine.as_ref().is_some_and(|it| it.state_reader.is_damaged())
     }
 
     /// Schedules a round of repair, unless one is scheduled.
@@ -123,19 +130,15 @@ impl World {
         if self.nodes.iter().all(|it| it.rotten.is_empty()) {
             return true;
         }
-        let (must_recover, members) = (self.has_intact_member(), self.members());
+        let must_recover = self.has_intact_member();
         let is_repaired = |world: &Self| {
             let is_whole = |node: &usize| {
                 let status = world.status(*node);
                 status.is_some_and(|it| it.is_whole && it.damage.is_none())
-                    && world.nodes[*node]
-                        .machine
-                        .as_ref()
-                        .is_some_and(|it| !it.state_reader.is_damaged())
+                    && !world.knows_of_damage(*node)
             };
             world.members().iter().all(is_whole) && world.leader().is_some()
         };
-        let rotten = members.iter().filter(|node| self.nodes[**node].is_rotten()).count();
         // On a slow link, a snapshot waits behind the entries that the node has missed.
         let limit =
             if self.plan.slow_link.is_some() { super::slow_links::TIMEOUT } else { 4 * GRACE };
@@ -146,7 +149,7 @@ impl World {
             if is_repaired(self)
                 && self.members().iter().all(|node| !self.nodes[*node].has_rotten_table())
             {
-                self.counts.majorities_repaired += u64::from(2 * rotten > members.len());
+                self.counts.majorities_repaired += u64::from(self.had_damaged_majority);
                 return !self.has_refused_rot;
             }
             self.run_for(GRACE / 50);

@@ -100,6 +100,8 @@ pub struct World {
     pub(super) faults_on: bool,
     /// Whether a node has refused to start because of a damaged table.
     pub(super) has_refused_rot: bool,
+    /// Whether most members have known of damaged tables at the same time.
+    pub(super) had_damaged_majority: bool,
     /// The earliest time and the lowest index at which a leader has logged each feature level.
     pub(super) raised_at: BTreeMap<u16, (u64, u64)>,
     /// The reply to [`World::post`].
@@ -161,6 +163,7 @@ impl World {
             failure: None,
             faults_on: false,
             has_refused_rot: false,
+            had_damaged_majority: false,
             raised_at: BTreeMap::new(),
             probe: None,
             probe_attempt: 0,

@@ -16,9 +16,9 @@ const COVERED_SEEDS: u64 = 60;
 /// The first seed of the quick tests.
 const FIRST_SEED: u64 = 120;
 
-/// Further seeds, for rare events that those lack: the loss of the last copy, a quarantine, and the repair
-/// of a damaged majority. When a change to consensus shifts them, the column "first seed" of a long run lists the new ones.
-const RARE: [u64; 3] = [140, 881, 1017];
+/// Further seeds, for rare events that those lack: the loss of the last copy, and a quarantine. When a change to consensus
+/// shifts them, the column "first seed" of a long run lists the new ones.
+const RARE: [u64; 2] = [169, 453];
 
 /// The number of seeds that run in parallel.
 const THREADS: usize = 4;
