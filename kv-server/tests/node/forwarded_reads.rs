@@ -384,6 +384,29 @@ fn lagging_follower_authorizes_with_the_users_and_roles_of_the_leader() {
 }
 
 #[test]
+fn lagging_follower_shows_the_keys_of_a_lease_only_if_all_are_readable() {
+    Secured::run(3, async |secured| {
+        let (cluster, alice) = (secured.cluster, secured.client("alice"));
+        let lease = alice.lease(Duration::from_secs(600)).await.unwrap().id();
+        alice.put("app/key", "").lease_id(lease).await.unwrap();
+        let front_ends = [FrontEnd::Grpc, FrontEnd::Json];
+        let mut sessions = join_all(front_ends.map(|it| secured.session(it, "ci"))).await;
+        let _pause = cluster.process(secured.entry).pause(Some("kv-apply"));
+
+        for (key, expected) in
+            [("app/late", ok(&["app/key", "app/late"])), ("secret", Err(Rejection::Denied))]
+        {
+            let written = alice.put(key, value(100_000)).lease_id(lease).await.unwrap().revision;
+            for session in &mut sessions {
+                assert_eq!(promptly(session.run(Op::LeaseKeys(lease))).await, expected);
+            }
+            let applied = cluster.parts(secured.entry).state.applied().revision;
+            assert!(applied < written, "it does not lag");
+        }
+    });
+}
+
+#[test]
 fn lagging_follower_accepts_a_token_that_other_nodes_have_extended() {
     const TTL: Duration = Duration::from_secs(10);
     Secured::run_with(
