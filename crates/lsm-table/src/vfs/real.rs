@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 use super::{Advice, Vfs, VfsFile, VfsLock};
 use crate::platform;
 
-/// The real file system. Stateless.
+/// The real file system. Stateless. The directories that it creates are accessible only to their owner.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealVfs;
 
@@ -81,7 +81,7 @@ impl Vfs for RealVfs {
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        fs::create_dir_all(path)
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
