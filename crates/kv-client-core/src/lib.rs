@@ -165,7 +165,7 @@ pub mod internals {
             takeover::Takeovers,
             upgrade::first_release,
         },
-        coordination::lock_kind::{Kind, conflict, native_lock_of, queues},
+        coordination::lock_kind::{Kind, native_lock_of, queues},
         environment::{DEFAULT_ENDPOINTS, TOKEN, TlsFiles, read_password},
         error::{LOGIN_HINT, bytes_text},
         import::{Copy, FIRST_REVISION, HOLD_TTL, ImportError},

@@ -87,8 +87,7 @@ async fn acquire(
     let shown = escape(&name);
     let kv = client(global)?;
     let lock = if args.etcd { kv.etcd_lock(name) } else { kv.lock(name) };
-    let mut lock = lock.ttl(args.ttl).value(identify(args));
-    lock.warn = |warning| narrate(&format!("warning: {warning}"));
+    let lock = lock.ttl(args.ttl).value(identify(args));
     let waits = Notify::new();
     let mut reported = None;
     let on_wait = |before: &[KeyValue]| {

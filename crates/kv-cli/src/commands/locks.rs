@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kv_client_core::{
     Client, ErrorKind,
-    internals::{Kind, conflict, queues},
+    internals::{Kind, queues},
 };
 use kv_jsonl::Object;
 
@@ -115,9 +115,6 @@ async fn break_lock(
     let line = queues.into_iter().find(|(lock, _line)| *lock == name);
     let Some(holder) = line.and_then(|(_lock, line)| line.into_iter().next()) else {
         narrate(&format!("lock {shown} is not held"));
-        if kind == Kind::Native && conflict(kv, kind, &name).await.is_some() {
-            narrate("an etcd lock has this name: pass --etcd to break that");
-        }
         return Err(Failure::No);
     };
     if !global.yes {

@@ -15,14 +15,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join;
 use futures::{Stream, StreamExt as _};
 use kv_types::{Compare, KeyValue, Relation};
 
 use crate::client::Client;
 use crate::coordination::fence::Fence;
 use crate::coordination::lease::Lease;
-use crate::coordination::lock_kind::{Kind, Queue, conflict};
+use crate::coordination::lock_kind::{Kind, Queue, is_free_for_etcd, rivals};
 use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::kv::feed::retry_transient;
 use crate::kv::keys::{IntoBytes, check_key, prefix};
@@ -55,9 +54,7 @@ pub struct Lock {
     kind: Kind,
     ttl: Duration,
     value: Bytes,
-    /// Reports that the name is in use by the other kind of lock.
-    #[doc(hidden)]
-    pub warn: fn(&str),
+    is_visible_to_etcd: bool,
 }
 
 /// The holder of a lock. Created by [`Lock::holder`]. [Example](Lock::value)
@@ -70,8 +67,10 @@ pub struct Holder {
 }
 
 impl Client {
-    /// Returns a handle to the lock with this name. It does not exclude etcd's clients, which take the
-    /// [`etcd_lock`](Self::etcd_lock). Acquiring either kind logs a warning if the name is in use by the other. [Example](Lock)
+    /// Returns a handle to the lock with this name. [Example](Lock)
+    ///
+    /// It also waits for the [`etcd_lock`](Self::etcd_lock) of that name. etcd's own clients wait for it in turn only if it is
+    /// [`visible_to_etcd`](Lock::visible_to_etcd).
     pub fn lock(&self, name: impl IntoBytes) -> Lock {
         Lock {
             client: self.clone(),
@@ -79,7 +78,7 @@ impl Client {
             kind: Kind::Native,
             ttl: TTL,
             value: Bytes::new(),
-            warn: |warning| tracing::warn!(target: "kv_client::lock", "{warning}"),
+            is_visible_to_etcd: false,
         }
     }
 
@@ -133,6 +132,22 @@ impl Lock {
         self
     }
 
+    /// Makes etcd's clients wait for this lock too, with a second key under `NAME/`. That key is left out if the client may not write
+    /// there, or if that prefix holds other data, since it then is no lock of theirs.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// let guard = kv.lock("nightly").visible_to_etcd().acquire().await?;
+    /// // `etcdctl lock nightly` waits now.
+    /// assert!(kv.etcd_lock("nightly").holder().await?.is_some());
+    /// guard.release().await?;
+    /// # Ok(()) });
+    /// ```
+    pub const fn visible_to_etcd(mut self) -> Self {
+        self.is_visible_to_etcd = true;
+        self
+    }
+
     /// Returns the current holder of the lock. [Example](Self::value)
     ///
     /// # Errors
@@ -151,13 +166,6 @@ impl Lock {
 
     fn queue(&self) -> Queue {
         Queue::new(self.kind, &self.name)
-    }
-
-    /// Warns if the name is in use by the other kind of lock. Of two clients that call this after joining, one notices.
-    async fn warn_of_conflict(&self) {
-        if let Some(warning) = conflict(&self.client, self.kind, &self.name).await {
-            (self.warn)(&warning);
-        }
     }
 
     /// Acquires the lock, waiting until it is free. Clients acquire it in order of arrival. Dropping the future leaves the
@@ -216,9 +224,8 @@ impl Lock {
     pub async fn try_acquire(self) -> Result<Option<LockGuard>> {
         let mut guard = self.begin().await?;
         let before = async {
-            guard.enqueue(&self.value).await?;
-            let queue = self.queue();
-            tokio::join!(guard.before(&queue), self.warn_of_conflict()).0
+            guard.enqueue(&self).await?;
+            guard.before(&self).await
         };
         match before.await {
             Ok(before) if before.is_empty() => Ok(Some(guard.taken())),
@@ -408,17 +415,26 @@ impl LockGuard {
         error
     }
 
-    /// Joins the queue.
-    async fn enqueue(&mut self, value: &Bytes) -> Result<()> {
+    /// Joins the queue, and that of etcd's clients at the same revision if the lock is to be visible to them.
+    async fn enqueue(&mut self, lock: &Lock) -> Result<()> {
         check_key(&self.entry)?;
-        let created = self
-            .client
-            .txn()
-            .when([key(&self.entry).absent()])
-            .then([put(&self.entry, value).lease(&self.lease)])
-            .otherwise([get(&self.entry)])
-            .commit()
-            .await?;
+        let join = |twin: Option<Bytes>| {
+            let entries = [self.entry.clone()].into_iter().chain(twin);
+            self.client
+                .txn()
+                .when([key(&self.entry).absent()])
+                .then(entries.map(|entry| put(entry, &lock.value).lease(&self.lease)))
+                .otherwise([get(&self.entry)])
+                .commit()
+        };
+        let has_twin = lock.is_visible_to_etcd
+            && lock.kind == Kind::Native
+            && is_free_for_etcd(&self.client, &lock.name).await?;
+        let twin = has_twin.then(|| Queue::new(Kind::Etcd, &lock.name).entry(self.lease.id()));
+        let created = match join(twin).await {
+            Err(error) if has_twin && error.kind() == ErrorKind::Denied => join(None).await,
+            created => created,
+        }?;
         self.fence = match created.results.first() {
             Some(OperationResult::Written(written)) => written.revision,
             Some(OperationResult::Found(Some(found))) => found.create_revision,
@@ -433,11 +449,11 @@ impl LockGuard {
 
     /// Waits in the queue until this client is the first. Outages are tolerated until the lease is lost.
     async fn wait(&mut self, lock: &Lock, mut on_wait: impl FnMut(&[KeyValue])) -> Result<()> {
-        self.enqueue(&lock.value).await?;
-        let (this, queue) = (&*self, lock.queue());
+        self.enqueue(lock).await?;
+        let this = &*self;
         let turn = async {
             loop {
-                let before = retry_transient(|| this.before(&queue)).await?;
+                let before = retry_transient(|| this.before(lock)).await?;
                 let Some(last) = before.last() else { return Ok(()) };
                 on_wait(&before);
                 // Watch only the predecessor, so that a release wakes a single waiter.
@@ -445,18 +461,25 @@ impl LockGuard {
             }
         };
         kv_runtime::select! {
-            (turn, ()) = join(turn, lock.warn_of_conflict()) => turn,
+            turn = turn => turn,
             () = this.lease.lost() => Err(this.lost_error()),
         }
     }
 
-    /// Returns the entries ahead of this one, the holder first.
-    async fn before(&self, queue: &Queue) -> Result<Vec<KeyValue>> {
-        let mut entries = entries(&self.client, queue).await?;
+    /// Returns an entry for each client ahead of this one in either kind of lock, the holder first.
+    async fn before(&self, lock: &Lock) -> Result<Vec<KeyValue>> {
+        let queue = lock.queue();
+        let (mut entries, rivals) = tokio::try_join!(
+            entries(&self.client, &queue),
+            rivals(&self.client, lock.kind, &lock.name)
+        )?;
         if !entries.iter().any(|entry| entry.key == self.entry) {
             return Err(self.lost_error());
         }
+        entries.extend(rivals);
         entries.retain(|entry| entry.create_revision < self.fence);
+        entries.sort_by_key(|entry| entry.create_revision);
+        entries.dedup_by_key(|entry| (entry.create_revision, entry.lease));
         Ok(entries)
     }
 }

@@ -5,22 +5,21 @@
 //! | native | `__lock/NAME/` and the lease id in 16 hexadecimal digits | the keys of exactly that form |
 //! | etcd | `NAME/` and the lease id in hexadecimal | all keys that start with `NAME/`, as for etcd's clients |
 //!
-//! A scoped client puts its prefix before either.
-
-use std::time::Duration;
+//! A scoped client puts its prefix before either. A client of this library waits for all earlier keys of both kinds, and since that order is
+//! total, no two wait for each other.
 
 use bytes::Bytes;
-use kv_types::{AdminRequest, AdminResponse, KeyValue, NATIVE_LOCKS, Response};
+use kv_types::{AdminRequest, AdminResponse, KeyValue, NATIVE_LOCKS, Response, lock_queue};
 
 use crate::client::Client;
-use crate::error::{Effect, Result};
+use crate::error::{Effect, ErrorKind, Result};
 use crate::kv::operation::mismatch;
 
 /// The length of the suffix of a native queue entry.
 const LEASE_ID_DIGITS: usize = 16;
 
-/// The longest that the search for a lock of the other kind delays an acquisition.
-const CONFLICT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of keys under a name that show whether it is a prefix of data.
+const ENTRIES_EXAMINED: u64 = 16;
 
 /// The layout of a lock's keys.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -29,6 +28,15 @@ pub enum Kind {
     Native,
     /// That of etcd's lock service and clients.
     Etcd,
+}
+
+impl Kind {
+    const fn other(self) -> Self {
+        match self {
+            Self::Native => Self::Etcd,
+            Self::Etcd => Self::Native,
+        }
+    }
 }
 
 /// The keys of the clients that hold or await one lock.
@@ -73,22 +81,33 @@ async fn lock_keys(client: &Client, queue: Option<Bytes>) -> Result<Vec<KeyValue
     Ok(keys)
 }
 
-/// Returns a warning if `name` is in use by the other kind of lock. This is best effort: older nodes cannot tell.
-pub async fn conflict(client: &Client, kind: Kind, name: &[u8]) -> Option<String> {
-    let (other, description) = match kind {
-        Kind::Native => (Kind::Etcd, "an etcd lock"),
-        Kind::Etcd => (Kind::Native, "a native lock"),
+/// Returns the entries of the other kind of lock with the same name, as far as the client may read them.
+pub(crate) async fn rivals(client: &Client, kind: Kind, name: &[u8]) -> Result<Vec<KeyValue>> {
+    let prefix = Queue::new(kind.other(), name).prefix;
+    let queue = prefix.slice(..prefix.len() - 1);
+    // The name may also be the prefix of much data. This search is bounded, needs no permission, and usually finds nothing.
+    let first = lock_keys(client, Some(queue.clone())).await?;
+    if first.is_empty() {
+        return Ok(first);
+    }
+    let mut entries = match client.read_all(crate::prefix(&prefix)).await {
+        Err(error) if error.kind() == ErrorKind::Denied => first,
+        entries => entries?,
     };
-    let prefix = Queue::new(other, name).prefix;
-    let search = lock_keys(client, Some(prefix.slice(..prefix.len() - 1)));
-    let found = tokio::time::timeout(CONFLICT_TIMEOUT, search).await.ok()?.ok()?;
-    (!found.is_empty()).then(|| {
-        format!(
-            "{} is also in use as {description}, and the two kinds do not exclude each other: let all clients take the etcd \
-             lock, with `kvctl lock --etcd` or `Client::etcd_lock`",
-            name.escape_ascii()
-        )
-    })
+    entries.retain(|entry| lock_queue(&entry.key, entry.lease) == Some(&queue));
+    Ok(entries)
+}
+
+/// Returns whether a key in the etcd lock of this name would be neither denied nor among other data.
+///
+/// etcd's clients take any key there for a holder, so a prefix with data cannot be their lock.
+pub(crate) async fn is_free_for_etcd(client: &Client, name: &[u8]) -> Result<bool> {
+    let keys = crate::prefix(Queue::new(Kind::Etcd, name).prefix);
+    match client.range(keys).limit(ENTRIES_EXAMINED).keys_only().await {
+        Ok(page) => Ok(page.items.iter().all(|it| lock_queue(&it.key, it.lease).is_some())),
+        Err(error) if error.kind() == ErrorKind::Denied => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 /// Returns the name of the native lock that a key belongs to, if it is a queue entry. The name of a lock in a scope is
@@ -122,9 +141,7 @@ pub async fn queues(client: &Client, kind: Kind) -> Result<Vec<(Bytes, Vec<KeyVa
         let name = match (kind, native_lock_of(&entry.key)) {
             (Kind::Native, name) => name,
             (Kind::Etcd, Some(_native)) => None,
-            (Kind::Etcd, None) => {
-                kv_types::lock_queue(&entry.key, entry.lease).map(Bytes::copy_from_slice)
-            }
+            (Kind::Etcd, None) => lock_queue(&entry.key, entry.lease).map(Bytes::copy_from_slice),
         };
         if let Some(name) = name {
             queues.entry(name).or_default().push(entry);
