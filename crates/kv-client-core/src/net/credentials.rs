@@ -1,5 +1,6 @@
 //! Client credentials, and the login on each new connection.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use futures::FutureExt as _;
 use kv_types::{Fault, Growing, LoggedIn, Login, Redacted, WireError};
 use parking_lot::Mutex;
 use raft_rpc::nodes::call_within;
-use raft_rpc::{Connection, clients::AnyNode};
+use raft_rpc::{ClusterId, Connection, clients::AnyNode};
 use tokio::task::unconstrained;
 use tokio::time::Instant;
 
@@ -55,6 +56,10 @@ struct State {
     token: Redacted<String>,
     /// The time at which to replace the token, if known.
     renew_at: Option<Instant>,
+    /// The id of the cluster that was last connected to.
+    cluster: Option<String>,
+    /// The tokens to choose from, by the id of their cluster.
+    by_cluster: Option<BTreeMap<String, Redacted<String>>>,
 }
 
 /// Omits the secrets, to keep them out of logs.
@@ -77,7 +82,50 @@ impl Credentials {
 
     fn new(user: String, secret: String, token: String) -> Self {
         let (secret, token) = (Redacted::new(secret), Redacted::new(token));
-        Self(Arc::new(Mutex::new(State { user, secret, token, renew_at: None })))
+        let state = State { user, secret, token, renew_at: None, cluster: None, by_cluster: None };
+        Self(Arc::new(Mutex::new(state)))
+    }
+
+    /// Creates credentials from the tokens of several clusters, each after its [id](Self::cluster_id). A cluster receives only its
+    /// own token, and the client is anonymous in any other.
+    ///
+    /// ```
+    /// # kv_server::testing::run_on(1, async |cluster| {
+    /// # let endpoints = cluster.endpoints();
+    /// use kv_client::{Client, Credentials};
+    ///
+    /// let credentials = Credentials::tokens([("5bbeca2e411d6a575bbeca2e411d6a57", "kvt_…")]);
+    /// let kv = Client::builder().endpoints(endpoints).credentials(credentials.clone()).connect().await?;
+    /// assert_eq!(credentials.cluster_id(), kv.cluster().status().await?.cluster_id);
+    /// assert_eq!(credentials.latest_token(), None, "the token is for another cluster");
+    /// # Ok(()) });
+    /// ```
+    pub fn tokens(
+        tokens: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
+    ) -> Self {
+        let tokens = tokens.into_iter().map(|(id, token)| (id.into(), Redacted::new(token.into())));
+        let this = Self::token("");
+        this.0.lock().by_cluster = Some(tokens.collect());
+        this
+    }
+
+    /// Returns the id of the cluster in which they are used, once a node has responded. [Example](Self::tokens)
+    #[must_use]
+    pub fn cluster_id(&self) -> Option<String> {
+        self.0.lock().cluster.clone()
+    }
+
+    /// Returns whether there is something to log in with at a node of `cluster`.
+    pub(crate) fn apply_to(&self, cluster: Option<ClusterId>) -> bool {
+        let (mut state, cluster) = (self.0.lock(), cluster.map(|id| id.to_string()));
+        if state.cluster != cluster
+            && let Some(tokens) = &state.by_cluster
+        {
+            let token = cluster.as_ref().and_then(|id| tokens.get(id)).cloned();
+            (state.token, state.user) = (token.unwrap_or_default(), String::new());
+        }
+        state.cluster = cluster;
+        state.by_cluster.is_none() || !state.token.expose().is_empty()
     }
 
     /// Returns the user's name, once it is known. [Example](Self)

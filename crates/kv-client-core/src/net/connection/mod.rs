@@ -167,8 +167,10 @@ impl Task {
                     }
                     self.shared.is_exposed.store(dialer.is_exposed(), Ordering::Release);
                     // A node that is too old for logins has no users.
-                    let credentials =
-                        self.credentials.as_ref().filter(|_| connection.version >= LOGIN_VERSION);
+                    let credentials = self.credentials.as_ref().filter(|it| {
+                        connection.version >= LOGIN_VERSION
+                            && it.apply_to(connection.server.cluster)
+                    });
                     if credentials.is_some() && dialer.is_exposed() {
                         self.avoid_node(Incompatible::Plaintext).await;
                         continue;
