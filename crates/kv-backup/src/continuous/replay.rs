@@ -324,8 +324,7 @@ impl<'a> Replay<'a> {
         match self.target {
             _ if self.has_reached_target() => Ok(()),
             Target::Latest if is_newest_base => {
-                self.from.note(&format!("warning: {gap}, and no snapshot follows it"));
-                Ok(())
+                self.stop_at_damage(format!("{gap}, and no snapshot follows it"))
             }
             Target::Latest | Target::Revision(_) | Target::Time(_) => {
                 Err(self.target.not_covered(&gap))
