@@ -56,14 +56,15 @@ const NEW_DATABASE: &str = "member/snap/db.new";
 pub(super) fn run(matches: &ArgMatches) -> bool {
     let path = |name| matches.get_one::<PathBuf>(name).cloned();
     let Some(dir) = path("data-dir") else { return false };
-    let migrated = migrate(&dir, &path("wal-dir").unwrap_or_else(|| dir.join("member/wal")));
+    let wal_dir = path("wal-dir").unwrap_or_else(|| dir.join("member/wal"));
+    let migrated = migrate(&dir, &wal_dir, matches.get_flag("drop-revocations"));
     if let Err(error) = &migrated {
         output::narrate(&format!("error: cannot prepare {} for etcd: {error}", dir.display()));
     }
     migrated.is_ok()
 }
 
-fn migrate(dir: &Path, wal_dir: &Path) -> io::Result<()> {
+fn migrate(dir: &Path, wal_dir: &Path, drops_revocations: bool) -> io::Result<()> {
     let owner = fs::metadata(dir.join("member")).or_else(|_absent| fs::metadata(dir))?.uid();
     if owner != 0 && rustix::process::geteuid().is_root() {
         return Err(io::Error::other(format!(
@@ -84,7 +85,12 @@ fn migrate(dir: &Path, wal_dir: &Path) -> io::Result<()> {
     } else {
         // A database that this node has not imported may be the only copy of its data.
         restore::check(dir)?;
-        let read = Retiring::read(&vfs, dir, entropy(), |state| write_member(dir, wal_dir, state));
+        let read = Retiring::read(&vfs, dir, entropy(), |state| {
+            if !drops_revocations {
+                refuse_revocations(&state.state.access().now().backup())?;
+            }
+            write_member(dir, wal_dir, state)
+        });
         let (node, summary) = read.map_err(io::Error::other)?;
         let summary = summary?;
         create_dir_durable(&RealVfs, &retiring)?;
@@ -208,20 +214,26 @@ fn check_wal_dir(dir: &Path, wal_dir: &Path, member_id: Option<u64>) -> io::Resu
     Err(io::Error::other(format!("{} {problem}", wal_dir.display())))
 }
 
+/// Fails if certificates have been revoked, since etcd would accept them again.
+fn refuse_revocations(access: &AccessBackup) -> io::Result<()> {
+    let revoked = access.roles.iter().filter_map(|role| Revocation::of_role(&role.name));
+    let revoked = Vec::from_iter(revoked.map(|revocation| match revocation {
+        Revocation::Key(key) => format!("the revoked certificate with the key {}", show_name(key)),
+        Revocation::User { name, .. } => format!("the revoked certificates of {}", show_name(name)),
+    }));
+    if revoked.is_empty() {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "etcd would accept {} again: give it --client-crl-file or a new CA, and then pass --drop-revocations, or undo the \
+         revocations that `kvctl tls status` lists",
+        revoked.join(", and ")
+    )))
+}
+
 /// Describes the rules that etcd will not enforce, each with its remedy.
 fn unenforced(access: &AccessBackup) -> Vec<String> {
-    let revoked = access.roles.iter().filter_map(|role| Revocation::of_role(&role.name));
-    let mut warnings = Vec::from_iter(revoked.map(|revocation| {
-        let what = match revocation {
-            Revocation::Key(key) => {
-                format!("the revoked certificate with the key {}", show_name(key))
-            }
-            Revocation::User { name, .. } => {
-                format!("the revoked certificates of {}", show_name(name))
-            }
-        };
-        format!("etcd will accept {what} again: use --client-crl-file, or replace the CA")
-    }));
+    let mut warnings = Vec::new();
     if access.requires_tls {
         warnings.push("etcd does not require TLS by itself: give it only https:// URLs".to_owned());
     }

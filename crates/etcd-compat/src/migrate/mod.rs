@@ -44,6 +44,7 @@ pub fn command() -> Command {
         .args([
             path("data-dir", "DIR", "The node's data directory").required(true),
             path("wal-dir", "DIR", "etcd's --wal-dir, if it has one"),
+            Arg::new("drop-revocations").long("drop-revocations").action(clap::ArgAction::SetTrue).help("Continue although etcd cannot enforce `kvctl tls revoke`"),
         ]);
     Command::new("migrate")
         .about("Rehearse the move from etcd, or move back to it")
