@@ -8,6 +8,7 @@
 //!     .member(1, "10.0.0.1:4331", "10.0.0.1:3331")?
 //!     .member(2, "10.0.0.2:4331", "10.0.0.2:3331")?
 //!     .member(3, "10.0.0.3:4331", "10.0.0.3:3331")?
+//!     .operate(|it| it.insecure = true) // on a trusted network; otherwise set `it.tls`
 //!     .start()
 //!     .await?;
 //! let kv = node.client();

@@ -35,6 +35,8 @@ pub(super) fn translate(to: &mut Translation) {
     to.copy("http.listen", "listen-metrics-urls");
     to.set("http.open-metrics", true, "metrics");
     to.set("etcd.strict", true, "name");
+    // etcd listens on loopback until a flag names another URL, and its scheme says how that is protected.
+    to.set("node.insecure", true, "name");
     timeouts(to);
     limits(to);
     gateway(to);

@@ -1,6 +1,6 @@
 //! Operational settings: front ends, TLS, logging, auditing and quotas.
 
-use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{error::Error, fmt, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use kv_replica::ChosenHistory;
@@ -8,7 +8,11 @@ use kv_state::level::Level;
 
 pub use super::tls::TlsConfig;
 
-use super::{listen::ListenConfig, members::MembersConfig, policies::Policies};
+use super::{
+    listen::{ListenConfig, Scheme},
+    members::MembersConfig,
+    policies::Policies,
+};
 
 /// The settings of a running node, some of which can be reloaded.
 pub type LiveOperations = Arc<ArcSwap<OperationsConfig>>;
@@ -50,6 +54,8 @@ pub struct OperationsConfig {
     pub http_listen: Option<SocketAddr>,
     /// Lists of listeners, and the limits of their HTTP/2 connections.
     pub listen: ListenConfig,
+    /// Whether other machines are served without authentication: clients while it is disabled, and peers without a certificate.
+    pub insecure: bool,
     /// The TLS settings. Without them, connections are neither encrypted nor authenticated.
     pub tls: Option<TlsConfig>,
     /// The settings for passwords and tokens.
@@ -89,7 +95,43 @@ impl OperationsConfig {
     pub const fn policies(&self) -> Policies {
         Policies::new(self.etcd_strict)
     }
+
+    /// Returns whether passwords and tokens are accepted from other machines without TLS.
+    #[must_use]
+    pub const fn accepts_plaintext_secrets(&self) -> bool {
+        self.auth.allow_plaintext || self.policies().auth.accepts_plaintext
+    }
+
+    /// Checks that a listener for peers can admit those on other machines.
+    ///
+    /// # Errors
+    /// It could not authenticate them, and [`insecure`](Self::insecure) is not set.
+    pub fn check_peer_listener(
+        &self,
+        address: SocketAddr,
+        scheme: Scheme,
+    ) -> Result<(), OpenPeerPort> {
+        let verifies = |tls: &TlsConfig| tls.verifies_peers(self.policies().tls);
+        let authenticates = scheme != Scheme::Plaintext && self.tls.as_ref().is_some_and(verifies);
+        let is_local = address.ip().to_canonical().is_loopback();
+        if authenticates || is_local || self.insecure { Ok(()) } else { Err(OpenPeerPort) }
+    }
 }
+
+/// The error of a listener through which any machine could join the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct OpenPeerPort;
+
+impl fmt::Display for OpenPeerPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(
+            "peers are not authenticated, so any machine could join and copy all data. Use TLS with tls.cert, tls.key and tls.ca \
+             (`kvctl tls init` creates them), or listen on 127.0.0.1. On a network that you trust, set KV_INSECURE=true",
+        )
+    }
+}
+
+impl Error for OpenPeerPort {}
 
 impl Default for OperationsConfig {
     fn default() -> Self {
@@ -109,6 +151,7 @@ impl Default for OperationsConfig {
             http_anonymous_edit: false,
             http_listen: None,
             listen: ListenConfig::default(),
+            insecure: false,
             tls: None,
             auth: super::auth::AuthConfig::default(),
             slow: Duration::from_millis(500),

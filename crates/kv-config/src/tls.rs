@@ -149,6 +149,13 @@ impl TlsConfig {
         self.port(port, policy).is_some()
     }
 
+    /// Returns whether a peer that connects with TLS must present a certificate.
+    #[must_use]
+    pub fn verifies_peers(&self, policy: TlsPolicy) -> bool {
+        self.port(Port::Peer, policy).is_some_and(|it| it.ca.is_some())
+            && self.peer_verify != PeerVerify::Server
+    }
+
     /// Returns the settings of `port`, or `None` if it does not speak TLS.
     #[doc(hidden)]
     pub fn port(&self, port: Port, policy: TlsPolicy) -> Option<PortConfig<'_>> {

@@ -3,6 +3,7 @@
 use std::{io, sync::Arc};
 
 use kv_config::{operations::OperationsConfig, server::ServerConfig};
+use kv_net::Port;
 use kv_telemetry::Telemetry;
 use raft_core::RoleKind;
 use tokio::sync::{oneshot, watch};
@@ -13,6 +14,7 @@ use crate::{
         inbox::{Class, Load},
         local::LocalNode,
     },
+    cluster::tls::listener::Listener,
     driver::snapshots::RateLimiter,
     handle::{ConsensusHandle, work::Work},
     monitor::health::LIVENESS_TIMEOUT,
@@ -26,6 +28,7 @@ pub struct Control {
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) auth: Arc<Auth>,
     pub(crate) rate_limiter: Arc<RateLimiter>,
+    pub(crate) listeners: Vec<Listener>,
     pub(crate) published: watch::Receiver<bool>,
 }
 
@@ -72,13 +75,28 @@ impl Control {
     /// Applies new settings. Only reloadable settings may differ from the current ones.
     ///
     /// # Errors
-    /// The audit log cannot be opened. No setting changes in that case.
+    /// The audit log cannot be opened, or no peer could connect any more. No setting changes in that case.
     pub fn reload(&self, config: &ServerConfig, operations: &OperationsConfig) -> io::Result<()> {
+        for listener in self.listeners.iter().filter(|it| it.port == Port::Peer) {
+            let checked = operations.check_peer_listener(listener.address, listener.scheme);
+            checked.map_err(io::Error::other)?;
+        }
         self.telemetry.audit.write_to(operations.audit_file.as_deref(), operations.audit_writes)?;
         self.rate_limiter.set_rate(config.storage.snapshot_bytes_a_second);
         self.local.settings.store(Arc::new(operations.clone()));
         // Connections that the new settings do not allow are closed.
         self.auth.epoch.send_modify(|_same| {});
         Ok(())
+    }
+
+    /// Raises the alarm `settings` with the reason why a reload was refused, or clears it.
+    pub fn report_reload(&self, refusal: Option<&str>) {
+        // The first colon and space end the finding.
+        *self.telemetry.refused_reload.lock() = refusal.map(|reason| {
+            format!(
+                "the node does not run with its configuration file: a reload was refused ({reason}); correct the file and reload it, or \
+                 restart the node"
+            )
+        });
     }
 }

@@ -338,7 +338,7 @@ impl Service {
 
         let annex = self.annex_of(ctx, &request, ttls)?;
 
-        let lock = joined_queue(&request);
+        let lock = ctx.protocol.is_etcd().then(|| joined_queue(&request)).flatten();
         // In its own statement, so that the lock is not held while a value is compressed.
         let level = *self.dispatcher.consensus.level.borrow();
         let mut action = Action::of(request, is_serializable, level);

@@ -134,6 +134,9 @@ impl Service {
         let mut attempt = LoginAttempt { service: self, ctx, user, is_decided: false };
         let verified = self.check_credentials(ctx, login).await;
         attempt.is_decided = true;
+        if verified.is_ok() {
+            ctx.conn.record_login();
+        }
         verified.inspect_err(|error| self.record_login(ctx, &attempt.user, Some(error)))
     }
 
@@ -176,10 +179,7 @@ impl Service {
     /// Returns whether passwords and tokens are accepted over the connection of a context.
     #[must_use]
     pub fn accepts_secrets(&self, ctx: &RequestContext) -> bool {
-        let settings = self.view.settings();
-        ctx.conn.is_secure()
-            || settings.auth.allow_plaintext
-            || settings.policies().auth.accepts_plaintext
+        ctx.conn.is_secure() || self.view.settings().accepts_plaintext_secrets()
     }
 
     /// Returns whether this node's data may be outdated, although it can reach a quorum.

@@ -1,6 +1,7 @@
 //! [`ConnInfo`] and [`RequestContext`]: the origin of a request.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kv_net::tls::Certificate;
 use kv_telemetry::metrics::Counter;
@@ -34,6 +35,7 @@ pub struct ConnInfo {
     /// The number of requests from this address.
     pub(super) requests: Arc<Counter>,
     pub(super) client: Arc<Client>,
+    has_logged_in: AtomicBool,
 }
 
 impl ConnInfo {
@@ -47,6 +49,16 @@ impl ConnInfo {
     #[must_use]
     pub fn identified(&self) -> watch::Receiver<bool> {
         self.client.identified()
+    }
+
+    /// Returns whether a password or a token has been accepted on the connection.
+    #[must_use]
+    pub fn has_logged_in(&self) -> bool {
+        self.has_logged_in.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn record_login(&self) {
+        self.has_logged_in.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether the connection is safe from eavesdropping: it uses TLS, or does not leave the machine.
@@ -200,7 +212,7 @@ impl Service {
     ) -> ConnInfo {
         let client =
             self.clients.create(Arc::clone(&address), Account::new(Arc::clone(&self.memory)));
-        ConnInfo { address, transport, requests, client }
+        ConnInfo { address, transport, requests, client, has_logged_in: AtomicBool::new(false) }
     }
 
     /// Shows a connection to operators while the future is polled. It completes when the connection must be closed, because an

@@ -116,7 +116,7 @@ impl Service {
     /// # Errors
     /// The principal is not an operator, or the node is stopping.
     pub async fn metrics(&self, ctx: &RequestContext, format: Format) -> Result<String, Fault> {
-        self.authorize(ctx, Operation::Admin, "metrics", Need::Operate)?;
+        self.authorize(ctx, Operation::Admin, "metrics", Need::Metrics)?;
         let text = Exposition { monitor: Arc::clone(&self.monitor) }.text(format).await;
         text.ok_or(Fault::ShuttingDown { node: self.local.node() })
     }

@@ -1,13 +1,13 @@
-//! Warns when a name is in use as a native lock and as an etcd lock, which do not exclude each other.
+//! Warns when an etcd client takes a lock beside a native one of the same name that it cannot see.
 //!
-//! etcd's clients cannot notice this themselves. The check is a sample: it never delays a write, and only one runs at a time.
+//! The check is a sample: it never delays a write, and only one runs at a time.
 
 use std::{sync::Arc, time::Duration};
 
 use kv_state::{Reads, StateReader};
 use kv_types::{
-    Condition, NATIVE_LOCKS, OrderedOperation, Request, TransactionOperation, WriteOperation,
-    WriteRequest, lock_queue, other_lock_queue,
+    Condition, OrderedOperation, Request, TransactionOperation, WriteOperation, WriteRequest,
+    lock_queue,
 };
 use tokio::{sync::Mutex, time::Instant};
 
@@ -43,7 +43,7 @@ pub(super) fn joined_queue(request: &Request) -> Option<Vec<u8>> {
 }
 
 impl LockConflicts {
-    /// Looks in the background for a lock of the other kind than `queue`, with the same name.
+    /// Looks in the background for a native lock that the clients in the etcd lock's `queue` do not wait for.
     pub(super) fn check(&self, state: &StateReader, queue: Vec<u8>, log_keys: bool) {
         let Ok(mut warned_at) = Arc::clone(&self.0).try_lock_owned() else { return };
         if warned_at.is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
@@ -51,11 +51,10 @@ impl LockConflicts {
         }
         let state = state.clone();
         drop(kv_runtime::spawn_blocking(move || {
-            if let Ok(Some(_key)) = Reads(&state).lock_key_in(&other_lock_queue(&queue)) {
+            if let Ok(true) = Reads(&state).has_hidden_lock(&queue) {
                 *warned_at = Some(Instant::now());
-                let name = queue.trim_prefix(NATIVE_LOCKS.as_bytes());
-                let lock = log_keys.then(|| name.escape_ascii().to_string());
-                tracing::warn!(target: LOG_TARGET, lock, "a name is in use as a native lock and as an etcd lock, which do not exclude each other: use `kvctl lock --etcd` or `Client::etcd_lock`");
+                let lock = log_keys.then(|| queue.escape_ascii().to_string());
+                tracing::warn!(target: LOG_TARGET, lock, "an etcd client takes a lock beside a native one that it cannot see: let the native client take it with `Lock::visible_to_etcd`, and permit it to write under the lock's name");
             }
         }));
     }

@@ -44,7 +44,10 @@ pub(super) fn is_exempt(ctx: &RequestContext, request: &Request) -> bool {
 
 impl Service {
     /// Rejects a client while the cluster is on standby.
-    pub(super) async fn check_standby(&self, ctx: &RequestContext) -> Result<(), Fault> {
+    ///
+    /// # Errors
+    /// The cluster is on standby.
+    pub async fn check_standby(&self, ctx: &RequestContext) -> Result<(), Fault> {
         if !is_on_standby(&self.auth.live.now()) {
             return Ok(());
         }

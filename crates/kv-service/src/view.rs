@@ -2,7 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_config::operations::OperationsConfig;
+use kv_config::{listen::Scheme, operations::OperationsConfig};
+use kv_net::Port;
 use kv_replica::Usage;
 use kv_state::{CounterFloors, StateReader, access::Access, audit::AuditScope, jobs::Applied};
 use kv_telemetry::{Telemetry, jobs::FailingJobs};
@@ -13,7 +14,13 @@ use tokio::sync::watch;
 use kv_node::{
     auth::Auth,
     base::local::LocalNode,
-    cluster::{ClusterHandle, tls::NodeTls},
+    cluster::{
+        ClusterHandle,
+        tls::{
+            NodeTls,
+            listener::{Anonymous, Arrival, Requirements},
+        },
+    },
     driver::capacity::Capacity,
     handle::ConsensusHandle,
     monitor::etcd_metrics::db_size,
@@ -251,12 +258,25 @@ impl NodeView {
         }
     }
 
-    /// Returns whether this node refuses connections without TLS.
+    /// Passes the requirements on connections to `decide`.
+    pub fn with_requirements<T>(&self, decide: impl FnOnce(Requirements<'_>) -> T) -> T {
+        decide(Requirements {
+            settings: &self.settings(),
+            tls: self.tls.as_deref(),
+            cluster_requires_tls: self.auth.live.now().requires_tls(),
+        })
+    }
+
+    /// Returns whether this node refuses other machines' clients without TLS.
     #[must_use]
     pub fn requires_tls(&self) -> bool {
-        self.tls
-            .as_ref()
-            .is_some_and(|tls| tls.is_required() || self.auth.live.now().requires_tls())
+        let arrival = Arrival {
+            port: Port::Client,
+            scheme: Scheme::Unspecified,
+            is_encrypted: false,
+            is_local: false,
+        };
+        self.with_requirements(|it| it.anonymous(arrival)) == Anonymous::NeedsTls
     }
 
     /// Returns whether the node is shutting down.

@@ -27,6 +27,11 @@ const GREEDY_MS: f64 = 100.0;
 /// The only user of a node is reported only if its requests cost this much each.
 const EXPENSIVE_MS: f64 = 1.0;
 
+/// The advice for a node that is closed to clients, which it also logs when it starts.
+pub const AWAITS_AUTH: &str = "clients on other machines are refused until authentication is enabled: add an administrator and run \
+    `kvctl auth enable`, both with `--endpoints unix:DATA_DIR/admin.sock`; or, on a network that you trust, set KV_INSECURE=true and not \
+    `auth.required`";
+
 /// The input of [`advice`].
 #[derive(Clone, Debug, Default)]
 pub struct AdviceInput {
@@ -40,6 +45,8 @@ pub struct AdviceInput {
     pub file_system: Option<FileSystem>,
     /// The ports that other machines can reach without authentication.
     pub open_ports: Vec<String>,
+    /// Whether clients are refused until authentication is enabled.
+    pub awaits_auth: bool,
     /// The number of requests in the last second.
     pub requests: u64,
     /// The client that sent the most requests, and its share.
@@ -147,6 +154,7 @@ pub fn advice(input: &AdviceInput) -> Vec<String> {
             open_ports.join(" and ")
         ));
     }
+    all.extend(input.awaits_auth.then(|| AWAITS_AUTH.to_owned()));
     if let Some((client, part)) = &input.busiest
         && (*part > LARGE_PART && *requests >= BUSY && input.clients > 1)
     {

@@ -12,6 +12,8 @@
 //! | `files` | 80 % of the limit on open files is in use | 75 % |
 //! | `clock` | the time of day was changed by more than a second | 10 minutes later |
 //! | `certificate` | a certificate or its CA expires soon, or is unusable | it was replaced |
+//! | `client_certificate` | a client uses a certificate that expires soon | it has another, or has been away for an hour |
+//! | `settings` | a reload of the configuration file was refused | a reload or a restart succeeds |
 //! | `plain_text` | the cluster requires TLS, and the node has no certificate | it has one |
 //! | `diverged` | the node's data differs from the majority, or no majority agrees | the data agrees |
 //! | `kept_data` | the node has kept data aside, has voted as an outdated copy, or is superseded | the operator has deleted that data |
@@ -55,6 +57,8 @@ label_enum! {
         Address = "address",
         Backup = "backup",
         JobFailing = "job_failing",
+        ClientCertificate = "client_certificate",
+        Settings = "settings",
     }
 }
 
@@ -81,6 +85,10 @@ pub struct Sample {
     pub clock_changed: Duration,
     /// The problem with the node's certificates.
     pub certificate: Option<String>,
+    /// The problem with the certificates of clients.
+    pub client_certificate: Option<String>,
+    /// The reason why the node does not run with its configuration file.
+    pub refused_reload: Option<String>,
     /// Whether the node knows a leader.
     pub has_leader: bool,
     /// Members without a connection to this node.
@@ -288,6 +296,8 @@ fn evaluate(kind: Kind, sample: &Sample) -> Finding {
         },
         Kind::Clock => Finding::Good { for_time: 10 * MINUTE },
         Kind::Certificate => while_present(sample.certificate.as_ref()),
+        Kind::ClientCertificate => while_present(sample.client_certificate.as_ref()),
+        Kind::Settings => while_present(sample.refused_reload.as_ref()),
         Kind::NoQuorum => after_grace_period(!sample.has_leader, || {
             "there is no leader, so nothing can be written: see which nodes are down, and whether they reach each other".to_owned()
         }),
@@ -296,7 +306,7 @@ fn evaluate(kind: Kind, sample: &Sample) -> Finding {
             connection_alarm(down.join(", "), "see whether it runs and can be reached")
         }),
         Kind::PlainText if sample.lacks_certificate => Finding::Bad {
-            text: "the cluster requires TLS, but this node has no certificate and takes connections without: see `kvctl tls node`"
+            text: "the cluster requires TLS, but this node has no certificate, so it refuses other machines: set `tls.cert`, `tls.key` and `tls.ca`"
                 .to_owned(),
             for_time: at_once,
         },

@@ -6,6 +6,7 @@ pub mod addresses;
 pub mod advice;
 pub mod alarms;
 pub mod audit;
+pub mod certified;
 pub mod divergence;
 pub mod holds;
 pub mod jobs;
@@ -23,14 +24,13 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use kv_config::operations::LiveOperations;
-use kv_types::CertifiedClient;
 use parking_lot::Mutex;
 use raft_core::{LogIndex, NodeId};
 
 use self::{
-    addresses::Addresses, alarms::Alarms, audit::Audit, divergence::StateChecks, load::Load,
-    metrics::Metrics, plaintext::PlainText, progress::Progress, rates::Rates, recent::Recent,
-    refusals::RefusedLog, slow_requests::SlowRequests,
+    addresses::Addresses, alarms::Alarms, audit::Audit, certified::Certified,
+    divergence::StateChecks, load::Load, metrics::Metrics, plaintext::PlainText,
+    progress::Progress, rates::Rates, refusals::RefusedLog, slow_requests::SlowRequests,
 };
 
 /// Everything that a node records about itself.
@@ -43,7 +43,9 @@ pub struct Telemetry {
     /// The clients and peers that connect without TLS.
     pub plaintext: Arc<PlainText>,
     /// The clients that present a certificate.
-    pub certified: Arc<Recent<CertifiedClient>>,
+    pub certified: Arc<Certified>,
+    /// The reason why the last reload of the settings was refused.
+    pub refused_reload: Mutex<Option<String>>,
     /// The audit log.
     pub audit: Audit,
     /// The slow request log.
@@ -72,6 +74,7 @@ impl Telemetry {
             refusals: RefusedLog::default(),
             plaintext: Arc::default(),
             certified: Arc::default(),
+            refused_reload: Mutex::default(),
             audit,
             slow_requests: SlowRequests::new(settings),
             load: Load::default(),

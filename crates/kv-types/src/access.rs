@@ -19,6 +19,9 @@ pub const OPERATOR: &str = "operator";
 pub const READER: &str = "reader";
 /// The built-in role for backups, which reads all keys, users and roles. It needs feature level 6.
 pub const BACKUP: &str = "backup";
+/// The role for reading the metrics, and nothing else. It is stored as an ordinary role without permissions, which every release and
+/// backup format can hold. With permissions, it has only those.
+pub const METRICS: &str = "metrics";
 
 /// The key that marks a store whose restore from a snapshot is incomplete.
 pub const RESTORE_MARKER: &str = "__restore";

@@ -537,6 +537,10 @@ pub struct NodeDescription {
     /// The CAs that the node and its clients depend on.
     #[doc(hidden)]
     pub tls: crate::TlsReport,
+    /// The permissions that users have been denied within the last hour, and still lack.
+    pub denials: Vec<crate::Denial>,
+    /// The protection of the listeners.
+    pub protection: crate::Protection,
 }
 
 /// A member of the cluster.

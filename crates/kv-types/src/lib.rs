@@ -28,6 +28,7 @@ mod name;
 mod ordered;
 mod outcome;
 mod overload;
+mod protection;
 mod redacted;
 mod repair;
 #[doc(hidden)]
@@ -66,6 +67,7 @@ pub use name::show_name;
 pub use ordered::*;
 pub use outcome::*;
 pub use overload::Overload;
+pub use protection::*;
 pub use redacted::Redacted;
 pub use repair::*;
 pub use since::Since;

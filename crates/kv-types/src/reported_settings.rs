@@ -2,6 +2,8 @@
 
 /// Whether the node refuses clients until authentication is enabled.
 pub const AUTH_REQUIRED: &str = "auth.required";
+/// Whether the node serves other machines without authentication. Reported from release 0.8.0.
+pub const INSECURE: &str = "node.insecure";
 /// Whether the node refuses plaintext, whatever the cluster demands.
 pub const TLS_REQUIRED: &str = "tls.required";
 /// The feature level that a new cluster should reach. Only reported while the store is unused.

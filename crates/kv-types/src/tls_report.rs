@@ -14,6 +14,8 @@ pub struct TlsReport {
     pub expires: Option<u64>,
     /// The clients that have presented a certificate within the last hour.
     pub clients: Vec<CertifiedClient>,
+    /// The expiry of the certificate of each of those, in seconds since the Unix epoch. Reported from release 0.8.0.
+    pub client_expiries: Vec<u64>,
 }
 
 /// A certificate that a node presents.

@@ -1,26 +1,33 @@
 //! `kv-server check-config FILE`: reads a file as `run` or `etcd` would and reports every error.
 
 use std::{
+    env,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use arc_swap::ArcSwap;
 use clap::ArgMatches;
-use kv_node::cluster::tls::NodeTls;
+use kv_config::listen::ListenAddress;
+use kv_node::cluster::tls::{NodeTls, is_loopback};
 use kv_replica::refuse_etcd_directory;
 use kv_settings::configure::{Configured, configure};
 use lsm_store::vfs::RealVfs;
 
 use super::{exit, output};
-use crate::config::{ConfigError, Missing, Origin, Resolved, variables::Variables};
+use crate::config::{
+    ConfigError, Missing, Origin, Resolved,
+    variables::{self, Variables},
+};
 
 /// Checks the file on its own. A missing required setting is only a note, since a flag or variable may supply it.
 pub(super) fn run(matches: &ArgMatches) -> exit::Code {
     let Some(path) = matches.get_one::<String>("file").map(PathBuf::from) else {
         return exit::USAGE;
     };
-    match check(&path) {
+    // A file that 0.7.0 must still be able to read cannot have this setting.
+    let insecure = variables::read(env::vars_os().filter(|(name, _value)| name == "KV_INSECURE"));
+    match check(&path, insecure) {
         Ok(resolved) => {
             output::out(&format!("{}: ok", path.display()));
             if !resolved.missing.is_empty() {
@@ -45,14 +52,14 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
     }
 }
 
-fn check(path: &Path) -> Result<Resolved, Vec<ConfigError>> {
+fn check(path: &Path, variables: Variables) -> Result<Resolved, Vec<ConfigError>> {
     if let Some(checked) = etcd_compat::plan_file(path) {
         let plan = checked.map_err(by_line)?;
         plan.warnings.iter().for_each(|text| output::narrate(&format!("warning: {text}")));
         let error = plan.has_all_files().then(|| check_tls(&plan.configured)).flatten();
         return error.map_or(Ok(plan.configured.resolved), |error| Err(vec![error]));
     }
-    let checked = configure(Some(path), Variables::default(), Vec::new(), Missing::Allowed);
+    let checked = configure(Some(path), variables, Vec::new(), Missing::Allowed);
     let configured = checked.map_err(by_line)?;
     if let Some(dir) = configured.given.iter().find(|it| it.setting.name == "node.data-dir")
         && let Err(error) = refuse_etcd_directory(&RealVfs, Path::new(&dir.text))
@@ -62,8 +69,8 @@ fn check(path: &Path) -> Result<Resolved, Vec<ConfigError>> {
             message: error.to_string(),
         }]);
     }
-    let errors: Vec<_> =
-        [check_tls(&configured), check_audit(&configured)].into_iter().flatten().collect();
+    let checks = [check_tls, check_peer_port, check_audit];
+    let errors: Vec<_> = checks.into_iter().filter_map(|check| check(&configured)).collect();
     if errors.is_empty() { Ok(configured.resolved) } else { Err(by_line(errors)) }
 }
 
@@ -86,6 +93,20 @@ fn check_tls(Configured { operations, given, .. }: &Configured) -> Option<Config
             Some(ConfigError { origin: named.map(|it| it.origin.clone()), message })
         }
     }
+}
+
+/// Checks that peers are authenticated. An incomplete file may get its certificate from elsewhere too.
+fn check_peer_port(configured: &Configured) -> Option<ConfigError> {
+    let Configured { resolved, operations, given, .. } = configured;
+    let only = [ListenAddress::from(resolved.server.as_ref()?.listen_peer)];
+    let listeners =
+        if operations.listen.peer.is_empty() { &only[..] } else { &operations.listen.peer };
+    let remote = listeners.iter().filter(|it| !is_loopback(&it.socket.to_string()));
+    let mut checked =
+        remote.filter_map(|it| Some(operations.check_peer_listener(it.stand_in()?, it.scheme)));
+    let origin = given.iter().find(|it| it.setting.name == "node.listen-peer");
+    let message = checked.find_map(Result::err)?.to_string();
+    Some(ConfigError { origin: origin.map(|it| it.origin.clone()), message })
 }
 
 /// Checks that the audit log has a directory. The data directory is created at the first start.
@@ -121,7 +142,7 @@ mod tests {
         let path = dir.path().join("kv.toml");
         fs::write(&path, text).unwrap();
         let prefix = format!("{}:", path.display());
-        check(&path).map_err(|errors| {
+        check(&path, Variables::default()).map_err(|errors| {
             errors.iter().map(|error| error.to_string().replace(&prefix, "kv.toml:")).collect()
         })
     }
@@ -151,6 +172,24 @@ mod tests {
     }
 
     #[test]
+    fn reports_open_peer_port() {
+        let file = |listen: &str, more: &str| {
+            format!(
+                "[node]\nlisten-peer = '{listen}'\npeers = 'a=http://a:4331'\ndata-dir = 'a'\nlisten-client = '0.0.0.0:3331'\n{more}"
+            )
+        };
+        for listen in ["0.0.0.0:4331", "[::]:4331", "http://kv-1:4331", "127.0.0.1:1,10.0.0.1:1"] {
+            let errors = check_text(&file(listen, "")).unwrap_err();
+            assert!(errors[0].starts_with("kv.toml:2: peers are not authenticated"), "{errors:?}");
+            assert!(errors[0].ends_with("KV_INSECURE=true"), "{errors:?}");
+            check_text(&file(listen, "insecure = true")).unwrap();
+        }
+        for listen in ["127.0.0.1:4331", "[::1]:4331", "http://localhost:4331"] {
+            check_text(&file(listen, "")).unwrap();
+        }
+    }
+
+    #[test]
     fn reports_invalid_log_filter() {
         let errors = check_text("[log]\nfilter = \"kv_server=loud\"\n").unwrap_err();
         assert!(errors[0].starts_with("kv.toml:2: "), "{errors:?}");
@@ -161,13 +200,13 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         // As some editors save it: UTF-16, with a byte-order mark.
         fs::write(file.path(), b"\xff\xfe[\0n\0o\0d\0e\0]\0").unwrap();
-        let errors = check(file.path()).unwrap_err();
+        let errors = check(file.path(), Variables::default()).unwrap_err();
         assert!(errors[0].to_string().ends_with("is not text in UTF-8: save it as UTF-8"));
     }
 
     #[test]
     fn reports_missing_file() {
-        let errors = check(Path::new("no-such-file.toml")).unwrap_err();
+        let errors = check(Path::new("no-such-file.toml"), Variables::default()).unwrap_err();
         assert!(errors[0].to_string().contains("no-such-file.toml"), "{}", errors[0]);
     }
 }

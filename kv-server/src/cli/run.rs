@@ -131,6 +131,7 @@ fn serve(
         settings,
         activity: Activity::Starting(Arc::default()),
         is_stopping: false,
+        refused_reload: None,
     })));
     let listener = Arc::clone(&shared);
     let listener = move || runtime.block_on(listener.handle_signals(signals, stdin, reload));
@@ -151,6 +152,10 @@ fn serve(
             {
                 output::narrate(&format!("error: {source}"));
                 return exit::FAILED;
+            }
+            Err(error) if error.is_open_peer_port() => {
+                output::narrate(&format!("error: {error}"));
+                return exit::USAGE;
             }
             Err(error) => return refuse(&error.to_string()),
         };
@@ -200,6 +205,8 @@ struct State {
     settings: (ServerConfig, OperationsConfig),
     activity: Activity,
     is_stopping: bool,
+    /// The reason why the last reload was refused. It outlasts a restart within the process, which does not read the file.
+    refused_reload: Option<String>,
 }
 
 enum Activity {
@@ -226,6 +233,7 @@ impl SharedState {
         if state.is_stopping {
             control.stop();
         }
+        control.report_reload(state.refused_reload.as_deref());
         state.activity = Activity::Running(control);
     }
 
@@ -300,6 +308,11 @@ impl SharedState {
             state.settings = (config.clone(), operations.clone());
             Ok(())
         });
+        let mut state = self.0.lock();
+        state.refused_reload = done.as_ref().err().map(|errors| errors.join("; "));
+        if let Activity::Running(control) = &state.activity {
+            control.report_reload(state.refused_reload.as_deref());
+        }
         match done {
             Ok(()) => tracing::info!("reloaded the configuration"),
             Err(errors) => {

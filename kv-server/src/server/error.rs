@@ -41,3 +41,11 @@ pub enum StartError {
         source: io::Error,
     },
 }
+
+impl StartError {
+    /// Returns whether the settings leave the peer port open, so that another attempt would fail too.
+    pub(crate) fn is_open_peer_port(&self) -> bool {
+        let Self::Listen { source, .. } = self else { return false };
+        source.get_ref().is_some_and(|it| it.is::<kv_config::operations::OpenPeerPort>())
+    }
+}

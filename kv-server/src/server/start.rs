@@ -32,6 +32,7 @@ use kv_replica::{
 };
 use kv_runtime::Runtime;
 use kv_service::Service;
+use kv_telemetry::advice::AWAITS_AUTH;
 use lsm_store::vfs::{RealVfs, Vfs, create_dir_durable};
 use tokio::{
     sync::{Semaphore, SetOnce},
@@ -81,6 +82,15 @@ pub(crate) fn start(
     if has_ids && config.join.is_none() && !config.initial_cluster.contains_key(&config.node_id) {
         return Err(StartError::NotAMember { node: config.node_id });
     }
+    let listeners = sockets.listeners();
+    for &Listener { scheme, address, .. } in listeners.iter().filter(|it| it.port == Port::Peer) {
+        operations.check_peer_listener(address, scheme).map_err(|open| StartError::Listen {
+            what: "peers",
+            address,
+            source: io::Error::other(open),
+            hint: "",
+        })?;
+    }
     let client_addr = Socket::first_address(&sockets.client);
     let peer_addr = Socket::first_address(&sockets.peer);
 
@@ -104,7 +114,7 @@ pub(crate) fn start(
         progress,
         client_addr,
         peer_addr,
-        listeners: sockets.listeners(),
+        listeners,
     };
     let mut acceptors = lobby.accept_clients(sockets.client, sockets.probes, runtime.handle())?;
     let resolved = resolve_ids(config, &env, &runtime, &sockets.peer, etcd).and_then(|config| {
@@ -213,11 +223,12 @@ fn acceptor(
 }
 
 impl Server {
-    /// Warns about the listeners that are open to anyone. If `announces`, then logs the line that supervisors and test harnesses
+    /// Warns about the listeners that are open to anyone, or closed to everyone. If `announces`, then logs the line that supervisors and test harnesses
     /// wait for after starting etcd.
     fn log_when_ready(&self, announces: bool) {
         let (service, monitor) = (Arc::clone(self.service()), Arc::clone(&self.node.monitor));
-        if !announces && monitor.exposed_listeners().is_empty() {
+        if !announces && monitor.exposed_listeners().is_empty() && !monitor.protection().awaits_auth
+        {
             return;
         }
         self.spawn(async move {
@@ -233,6 +244,9 @@ impl Server {
             // A node that has not caught up may not know that the cluster requires logins or TLS.
             let _is_ready = timeout(CATCH_UP_WAIT, ready.as_mut()).await.is_ok();
             warn_about(&monitor.exposed_listeners());
+            if monitor.protection().awaits_auth {
+                tracing::warn!(target: "kv_server::cli::run", "{AWAITS_AUTH}");
+            }
             if announces {
                 ready.await;
                 tracing::info!("ready to serve client requests");
@@ -300,14 +314,19 @@ fn warn_about(exposed: &[(Listener, Exposure)]) {
     }
 }
 
-/// Creates the data directory if necessary, and denies other users access to it. Group permissions are preserved, so
-/// that backups do not need root.
+/// Creates the data directory if necessary, and denies other users access to it.
+///
+/// The group keeps its access to a directory that is in use, or that an operator has prepared for it alone. A new one that is open
+/// to everyone only has the mode of a plain `mkdir`.
 pub(crate) fn keep_private(dir: &Path) -> io::Result<()> {
     const OTHERS: u32 = 0o007;
+    const GROUP: u32 = 0o070;
     create_dir_durable(&RealVfs, dir)?;
     let mode = fs::metadata(dir)?.permissions().mode();
     if mode & OTHERS > 0 {
-        fs::set_permissions(dir, Permissions::from_mode(mode & !OTHERS))?;
+        let is_used = dir.join(kv_state::identity::IDENTITY_FILE).exists();
+        let denied = if is_used { OTHERS } else { OTHERS | GROUP };
+        fs::set_permissions(dir, Permissions::from_mode(mode & !denied))?;
     }
     Ok(())
 }

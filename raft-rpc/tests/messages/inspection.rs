@@ -39,7 +39,15 @@ pub(super) fn description() -> NodeDescription {
                 issuer: "0b".into(),
                 idle_ms: 5,
             }],
+            client_expiries: vec![1_850_000_000],
         },
+        denials: vec![kv_types::Denial {
+            user: "ci".into(),
+            lacks: kv_types::Lacking::Permission(Permission::Operate),
+            count: 2,
+            own_role: Some("builds".into()),
+        }],
+        protection: kv_types::Protection { awaits_auth: true, ..Default::default() },
     }
 }
 

@@ -196,6 +196,8 @@ impl Caller {
         if !access.is_enabled() {
             return Err(refused("authentication is not enabled"));
         }
+        // etcd's users arrive at the cut-over, and their clients would give up after a wrong password.
+        self.service().check_standby(&self.ctx).await.map_err(|_standby| errors::no_leader())?;
         let AuthenticateRequest { name: user, password: secret } = request;
         let login = Login { user, secret, token: String::new() };
         match self.service().login(&self.ctx, login).await {

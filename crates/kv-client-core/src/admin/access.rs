@@ -113,7 +113,16 @@ impl Access {
     /// # Errors
     /// [`ErrorKind::Refused`] if the user or the role does not exist; or any write error.
     pub async fn grant(&self, user: impl Into<String>, role: impl Into<String>) -> Result<()> {
-        self.change(AccessChange::Grant { user: user.into(), role: role.into() }).await
+        let (user, role) = (user.into(), role.into());
+        // Unlike the other predefined roles, it is stored.
+        if role == kv_types::METRICS
+            && self.report().await?.roles.iter().all(|it| it.name != role)
+            && let Err(error) = self.add_role(&role).await
+            && error.kind() != ErrorKind::Refused
+        {
+            return Err(error);
+        }
+        self.change(AccessChange::Grant { user, role }).await
     }
 
     /// Revokes a role from a user.

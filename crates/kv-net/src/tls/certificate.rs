@@ -38,6 +38,8 @@ pub struct Certificate {
     pub is_for_servers: bool,
     /// Whether its extended key usage permits client authentication.
     pub is_for_clients: bool,
+    /// The period in which it is valid.
+    pub validity: Validity,
     /// The facts that revocations refer to.
     #[doc(hidden)]
     pub subject: Subject,
@@ -76,13 +78,14 @@ impl Certificate {
             Some(Holder::Node(_)) => None,
             None => common_name.map(str::to_owned),
         };
-        let Validity { not_before, not_after } = Validity::of(&parsed);
+        let validity @ Validity { not_before, not_after } = Validity::of(&parsed);
         let lifetime = not_after.saturating_sub(not_before);
         let is_ours = holder.is_some() && lifetime == (DAY * (CERTIFICATE_DAYS + 1)).as_secs();
         let issued = not_before + if is_ours { DAY.as_secs() } else { 0 };
         let key = hex::encode(digest(&SHA256, parsed.public_key().raw).as_ref());
         let top = chain.last().and_then(|der| parse(der).ok());
         Ok(Self {
+            validity,
             subject: Subject { key, user, issued },
             issuer: issuer_id(top.as_ref().unwrap_or(&parsed)),
             is_ca: parsed.is_ca(),
@@ -154,7 +157,7 @@ pub fn host_of(address: &str) -> &str {
 }
 
 /// The period in which a certificate is valid, in Unix seconds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Validity {
     /// The first valid second.
     pub not_before: u64,

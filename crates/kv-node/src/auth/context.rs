@@ -11,6 +11,7 @@ use kv_state::{
 use kv_types::{AdminRequest, Fault, KeyRange, LoginRefusal, Permission, Redacted, TokenId};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::denials::Denials;
 use crate::base::read_request::ReadRequest;
 
 /// The authenticated identity of a client.
@@ -146,6 +147,7 @@ pub struct AuthContext {
     rules: Rules,
     /// True for a watch that has been admitted before.
     is_open_watch: bool,
+    denials: Option<Arc<Denials>>,
 }
 
 impl AuthContext {
@@ -157,11 +159,13 @@ impl AuthContext {
             access: live.now(),
             rules: Rules::Native,
             is_open_watch: false,
+            denials: None,
         }
     }
 
-    pub(super) fn under(self, rules: Rules) -> Self {
-        Self { rules, ..self }
+    /// Adapts the context to a client that is subject to `rules`, and whose denials are recorded.
+    pub(super) fn serving(self, rules: Rules, denials: &Arc<Denials>) -> Self {
+        Self { rules, denials: self.is_enabled().then(|| Arc::clone(denials)), ..self }
     }
 
     /// Adapts the context to a watch that has been admitted. Its JWT does not go stale, and under etcd's rules it outlasts a
@@ -289,6 +293,7 @@ impl AuthContext {
                 return Err(Fault::LoginRefused { node, reason, retry_after_ms: 0 });
             }
             if !self.user_has(user, need) {
+                self.denials.iter().for_each(|denials| denials.record(user, need));
                 return Err(access.denied(node, user, need).into());
             }
         }

@@ -5,6 +5,7 @@
 //! check if that epoch is not the latest. A node that forwards reads adopts the leader's users and roles until it has applied them.
 
 mod context;
+mod denials;
 mod jwt;
 mod logins;
 mod passwords;
@@ -20,7 +21,7 @@ use kv_config::operations::LiveOperations;
 use kv_state::access::{LiveAccess, Rules};
 use tokio::sync::watch;
 
-use self::{passwords::Passwords, token_uses::TokenUses};
+use self::{denials::Denials, passwords::Passwords, token_uses::TokenUses};
 use crate::base::memory::MemoryBudget;
 
 pub use self::context::{AuthContext, Credential, Principal};
@@ -37,6 +38,7 @@ pub struct Auth {
     settings: LiveOperations,
     passwords: Arc<Passwords>,
     token_uses: TokenUses,
+    denials: Arc<Denials>,
 }
 
 impl Auth {
@@ -48,12 +50,18 @@ impl Auth {
     ) -> Self {
         let epoch = watch::Sender::new(live.epoch());
         let passwords = Arc::new(Passwords::new(node, memory));
-        Self { node, live, epoch, settings, passwords, token_uses: TokenUses::default() }
+        let denials = Arc::new(Denials::new(Arc::clone(&settings)));
+        Self { node, live, epoch, settings, passwords, token_uses: TokenUses::default(), denials }
     }
 
     /// Takes a snapshot of a principal's permissions.
     pub fn context(&self, principal: Principal, rules: Rules) -> Arc<AuthContext> {
-        Arc::new(AuthContext::new(self.node, &self.live, principal).under(rules))
+        Arc::new(AuthContext::new(self.node, &self.live, principal).serving(rules, &self.denials))
+    }
+
+    /// Returns the permissions that users have recently been denied, and still lack.
+    pub(crate) fn denials(&self) -> Vec<kv_types::Denial> {
+        self.denials.list(&self.live.now())
     }
 
     /// Announces the current epoch, and returns whether it is new.

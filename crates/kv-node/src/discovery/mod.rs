@@ -383,8 +383,9 @@ impl Search {
     /// Connects with TLS if this node has a certificate for peers, and otherwise only if the URL and the settings allow it.
     async fn connect(&self, url: &str) -> io::Result<Io> {
         let (address, plain) = (url_address(url).map_err(io::Error::other)?, &self.env.connector);
-        let needs_tls =
-            url.starts_with("https:") || url.starts_with("unixs:") || self.requires_tls();
+        let needs_tls = url.starts_with("https:")
+            || url.starts_with("unixs:")
+            || self.env.tls.as_ref().is_some_and(|tls| tls.is_required_for(&address));
         match self.env.tls.as_ref().filter(|tls| tls.serves(Port::Peer)) {
             Some(tls) => match tls.over(Arc::clone(plain)).connect(&address).await {
                 // A listener without TLS closes the connection without responding.
@@ -401,12 +402,6 @@ impl Search {
             }
             None => plain.connect(&address).await,
         }
-    }
-
-    /// Returns whether the node refuses peers without TLS.
-    #[must_use]
-    pub fn requires_tls(&self) -> bool {
-        self.env.tls.as_ref().is_some_and(|tls| tls.is_required())
     }
 
     /// Serves a connection to the peer port, whose `first` bytes have been read.

@@ -9,7 +9,7 @@ use kv_telemetry::divergence::Verdict;
 use kv_types::{
     CertifiedClient, Consistency, Fault, GetRequest, Growing, Inspection, NodeDescription,
     NodeStatus, RESTORE_MARKER, Response, SelfReport, TlsReport,
-    reported_settings::{AUTH_REQUIRED, FIRST_LEVEL, TLS_REQUIRED},
+    reported_settings::{AUTH_REQUIRED, FIRST_LEVEL, INSECURE, TLS_REQUIRED},
 };
 use serde_json::json;
 use tokio::time::Instant;
@@ -52,6 +52,8 @@ pub async fn describe(monitor: &Monitor) -> NodeDescription {
         backup_unix_ms: monitor.state.applied().backup_unix_ms,
         stuck_members: stuck.into_iter().collect(),
         tls: describe_tls(monitor),
+        denials: monitor.auth.denials(),
+        protection: monitor.protection(),
     }
 }
 
@@ -60,6 +62,7 @@ fn settings(monitor: &Monitor) -> Vec<(String, String)> {
     let requires_tls = monitor.tls.as_ref().is_some_and(|tls| tls.is_required());
     let mut live = vec![
         (AUTH_REQUIRED, monitor.local.settings.load().auth.required.to_string()),
+        (INSECURE, monitor.local.settings.load().insecure.to_string()),
         (TLS_REQUIRED, requires_tls.to_string()),
     ];
     // Afterwards, it has no effect.
@@ -72,11 +75,12 @@ fn settings(monitor: &Monitor) -> Vec<(String, String)> {
 
 fn describe_tls(monitor: &Monitor) -> TlsReport {
     let Some(tls) = &monitor.tls else { return TlsReport::default() };
-    let clients = monitor.telemetry.certified.list().into_iter().map(|(client, idle)| {
+    let clients = monitor.telemetry.certified.list().into_iter().map(|(it, idle)| {
         let idle_ms = idle.map_or(0, |it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX).max(1));
-        CertifiedClient { idle_ms, ..client }
+        (CertifiedClient { idle_ms, ..it.client }, it.validity.not_after)
     });
-    TlsReport { own: tls.authorities(), expires: tls.expires_at(), clients: clients.collect() }
+    let (clients, client_expiries) = clients.unzip();
+    TlsReport { own: tls.authorities(), expires: tls.expires_at(), clients, client_expiries }
 }
 
 /// Returns whether a restore or an import from etcd is known to be incomplete.

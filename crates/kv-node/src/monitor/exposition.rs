@@ -322,6 +322,12 @@ impl Exposition {
                 "Earliest expiry among the node's certificates and their CAs, as a Unix timestamp.";
             families.gauge("kv_tls_expiry_timestamp_seconds", help, expires_at);
         }
+        let clients = self.monitor.client_certificates();
+        if let Some(expires_at) = clients.iter().map(|it| it.validity.not_after).min() {
+            let help =
+                "Earliest expiry among the certificates of recent clients, as a Unix timestamp.";
+            families.gauge("kv_tls_client_expiry_timestamp_seconds", help, expires_at);
+        }
         let level = status.applied.level.get();
         let build = [(vec![label("version", RELEASE), label("level", level)], 1_u64)];
         families.gauge(

@@ -49,6 +49,6 @@ pub(super) fn export(monitor: &Monitor, families: &mut Families) {
         "Estimated CPU usage of the key prefixes with the most load; absent with authentication.",
         "prefix",
         &rates.load.prefixes,
-        has_users,
+        has_users || monitor.protection().needs_client_certificate,
     );
 }

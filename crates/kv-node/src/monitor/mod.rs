@@ -16,6 +16,7 @@ mod key_count;
 mod latency_metrics;
 pub mod limits;
 pub(crate) mod priority;
+mod protection;
 pub(crate) mod publish;
 pub(crate) mod relocation;
 mod remedies;
@@ -67,7 +68,7 @@ pub struct Monitor {
     dispatcher: Arc<Dispatcher>,
     state: StateReader,
     tls: Option<Arc<NodeTls>>,
-    listeners: Vec<Listener>,
+    pub(crate) listeners: Vec<Listener>,
     key_count: key_count::KeyCount,
     /// Whether this node has a priority, and is ready to take over.
     is_contender: AtomicBool,

@@ -278,6 +278,7 @@ impl Sampler {
             election_timeout: self.monitor.local.election_timeout,
             file_system: last.file_system,
             open_ports: exposed.iter().map(|(listener, _)| listener.address.to_string()).collect(),
+            awaits_auth: self.monitor.protection().awaits_auth,
             requests: rates.reads + rates.writes,
             busiest: rates.busiest.clone(),
             clients: last.clients.len(),
@@ -323,6 +324,8 @@ impl Sampler {
             clock_changed,
             certificate: (self.monitor.tls.as_ref())
                 .and_then(|tls| tls.problem(&self.monitor.cluster.expected_of_certificate())),
+            client_certificate: self.monitor.client_certificate_problem(),
+            refused_reload: self.monitor.telemetry.refused_reload.lock().clone(),
             has_leader: replica.leader.is_some(),
             peers_down: down.map(|peer| peer.id.get()).collect(),
             is_quarantined: replica.quarantine.is_some() || !replica.is_whole,

@@ -11,7 +11,6 @@ use tokio::sync::oneshot;
 
 use crate::{
     base::inbox::{Class, Load},
-    cluster::tls::listener::{Exposure, Listener, Requirements},
     handle::work::{Replica, Work},
     monitor::Monitor,
 };
@@ -22,17 +21,6 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 const STALLED_AFTER: Duration = Duration::from_secs(3);
 
 impl Monitor {
-    /// Returns the listeners through which anyone who can reach them has full access.
-    #[must_use]
-    pub fn exposed_listeners(&self) -> Vec<(Listener, Exposure)> {
-        let access = self.auth.live.now();
-        let requirements =
-            Requirements { tls: self.tls.as_deref(), cluster_requires_tls: access.requires_tls() };
-        let has_logins = access.is_enabled() || self.local.settings.load().auth.required;
-        let exposed = |it: &Listener| Some((*it, it.exposure(requirements, has_logins)?));
-        self.listeners.iter().filter_map(exposed).collect()
-    }
-
     /// Returns the free disk space. The system call does not wait for the disk.
     pub(crate) fn disk_free(&self) -> Option<u64> {
         self.local.vfs.free_space(&self.local.data_dir).ok()
@@ -117,6 +105,8 @@ impl Monitor {
             | Kind::Files
             | Kind::Clock
             | Kind::Certificate
+            | Kind::ClientCertificate
+            | Kind::Settings
             | Kind::PlainText
             | Kind::Diverged
             | Kind::Backup

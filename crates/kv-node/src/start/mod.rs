@@ -290,6 +290,7 @@ impl Node {
             telemetry: Arc::clone(telemetry),
             auth: Arc::clone(auth),
             rate_limiter: Arc::clone(&self.rate_limiter),
+            listeners: self.monitor.listeners.clone(),
             published: self.threads.parts.cluster.published.subscribe(),
         }
     }

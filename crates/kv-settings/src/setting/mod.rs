@@ -155,6 +155,7 @@ impl Setting {
 
 /// The settings that can be reloaded without a restart.
 const LIVE: &[&str] = &[
+    "node.insecure",
     "node.priority",
     "storage.snapshot-rate",
     "quota.size",
@@ -169,6 +170,7 @@ const LIVE: &[&str] = &[
     "auth.token-ttl",
     "auth.bcrypt-cost",
     "auth.allow-plaintext",
+    "auth.required",
     "audit.file",
     "audit.writes",
     "tls.required",

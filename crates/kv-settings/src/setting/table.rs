@@ -240,6 +240,8 @@ pub static SETTINGS: &[Setting] = &[
         set: |draft, text| { draft.operations.members.state = text.trim().parse()?; Ok(()) },
         show: |draft| Some(draft.operations.members.state.to_string()),
         check: |_draft| None },
+    switch!("node.insecure", "insecure", "KV_INSECURE", operations.insecure,
+        "Serve other machines without authentication: clients while it is disabled, and peers without a certificate"),
     Setting { name: "node.priority", flag: "priority", variable: "KV_PRIORITY", value_name: "N",
         help: "Preference for this node as the leader, from 0 to 255; the healthy voter with the highest one leads",
         set: |draft, text| {
@@ -418,7 +420,7 @@ pub static SETTINGS: &[Setting] = &[
     switch!("auth.allow-plaintext", "auth-allow-plaintext", "KV_AUTH_ALLOW_PLAINTEXT", operations.auth.allow_plaintext,
         "Accept passwords and tokens from other machines without TLS"),
     switch!("auth.required", "auth-required", "KV_AUTH_REQUIRED", operations.auth.required,
-        "Admit no client while authentication is disabled, except on the admin socket"),
+        "While authentication is disabled, also refuse clients on this machine or with a certificate, except on the admin socket"),
 
     Setting { name: "audit.file", flag: "audit-file", variable: "KV_AUDIT_FILE", value_name: "FILE",
         help: "Audit log of logins, denied requests and user changes, one JSON object per line",
@@ -435,7 +437,7 @@ pub static SETTINGS: &[Setting] = &[
     tls_file!("tls.ca", "tls-ca", "KV_TLS_CA", ca,
         "Certificates of the CAs that sign node and client certificates"),
     switch!("tls.required", "tls-required", "KV_TLS_REQUIRED", tls.required,
-        "Refuse connections without TLS; enable it once all nodes and clients use TLS"),
+        "Refuse all connections without TLS, even from this machine or with `node.insecure`"),
     switch!("tls.client-cert", "tls-client-cert", "KV_TLS_CLIENT_CERT", tls.client_cert,
         "Refuse clients without a certificate, and take its common name as the user"),
     duration!("tls.grace", "tls-grace", "KV_TLS_GRACE", tls.grace, Duration::ZERO..=Duration::MAX,

@@ -3,7 +3,7 @@
 use std::{ops::Bound, time::Instant};
 
 use bytes::Bytes;
-use kv_types::{Fault, KeyRange, KeyValue, lock_queue};
+use kv_types::{Fault, KeyRange, KeyValue, lock_queue, other_lock_queue};
 use lsm_store::Error;
 
 use crate::{
@@ -33,6 +33,19 @@ impl Reads<'_> {
         });
         read.map_err(|error| self.storage(&error))?;
         Ok(found)
+    }
+
+    /// Returns whether a native lock with the name of an etcd lock has a client without a key in that lock's `queue`.
+    pub fn has_hidden_lock(&self, queue: &[u8]) -> Result<bool, Fault> {
+        let Some(native) = self.lock_key_in(&other_lock_queue(queue))? else { return Ok(false) };
+        let twin = [queue, format!("/{:x}", native.lease).as_bytes()].concat();
+        let ((view, _revision), mut is_visible) = (self.newest(), false);
+        let read = compare::scan(&view, &KeyRange::prefix(twin), |_twin| {
+            is_visible = true;
+            Ok(false)
+        });
+        read.map_err(|error| self.storage(&error))?;
+        Ok(!is_visible)
     }
 
     /// Like [`StateReader::lock_keys`](crate::StateReader::lock_keys).

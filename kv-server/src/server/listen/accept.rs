@@ -3,7 +3,7 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures::StreamExt as _;
-use kv_net::{Io, Port};
+use kv_net::{Io, Port, when_woken};
 use kv_node::{cluster::tls::NodeTls, peer::PeerPort};
 use kv_service::{MemoryUse, Service};
 use kv_telemetry::{Telemetry, plaintext::RemoteEnd};
@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use crate::server::{
-    http::{self, HttpService, Protocols, handover::HttpConnection},
+    http::{self, HttpService, Protocols, Trust, handover::HttpConnection},
     listen::{
         accept_http::Permit,
         error::ConnectionError,
@@ -320,7 +320,11 @@ impl Acceptor {
             Port::Client => {
                 state.serving.run(pin!(self.serve_native(io, remote, (limit, seat), version))).await
             }
-            Port::Peer => self.peers.serve(io, &theirs, version, &remote.address).await,
+            Port::Peer => kv_runtime::select! {
+                biased;
+                () = when_woken(self.wait_for_access(|| self.trust(&remote, port) != Trust::Sufficient)) => Ok(()),
+                served = self.peers.serve(io, &theirs, version, &remote.address) => served,
+            },
         }?)
     }
 
@@ -331,14 +335,14 @@ impl Acceptor {
         (limit, seat): (&ConnectionLimit, Seat),
         version: u16,
     ) -> Result<(), FrameError> {
-        let (service, lacks_tls) = (&self.service, remote.lacks_tls());
+        let service = &self.service;
         let lapsed = self.certificate_lapsed(&remote);
-        let conn = service.connect(remote.address, remote.transport);
+        let conn = service.connect(Arc::clone(&remote.address), remote.transport.clone());
         let account = Arc::clone(conn.account());
         let connection = NativeConnection::new(Arc::clone(service), Arc::clone(&conn));
         let (io, tracked) = limit.clients.track(account.meter(io));
-        let is_revoked =
-            || connection.is_logged_out() || lacks_tls && service.view().requires_tls();
+        let is_withdrawn = self.withdrawal(&remote, &conn);
+        let is_revoked = || connection.is_logged_out() || is_withdrawn();
         let stop = async {
             kv_runtime::select! {
                 () = service.view().stopping() => {}

@@ -54,7 +54,8 @@ impl Acceptor {
         let lapsed = self.certificate_lapsed(&remote);
         let may_lose_trust = remote.lacks_tls() && trust == Trust::Sufficient;
         let plaintext_from = may_lose_trust.then(|| Arc::clone(&remote.address));
-        let conn = self.service.connect(remote.address, remote.transport);
+        let conn = self.service.connect(Arc::clone(&remote.address), remote.transport.clone());
+        let is_withdrawn = self.withdrawal(&remote, &conn);
         let client =
             Arc::new(HttpClient::new(Arc::clone(&conn), trust, remote.protocols, plaintext_from));
         let served = async {
@@ -72,8 +73,8 @@ impl Acceptor {
         let must_close = async {
             kv_runtime::select! {
                 biased;
-                // A graceful shutdown would let watches keep sending values in plaintext.
-                () = self.wait_for_access(|| self.service.view().requires_tls()), if may_lose_trust => {}
+                // A graceful shutdown would let watches keep sending values.
+                () = self.wait_for_access(is_withdrawn), if trust == Trust::Sufficient => {}
                 // A client whose certificate was revoked earlier gets the reason in a response.
                 () = lapsed, if trust == Trust::Sufficient => {}
                 // It can only make probes, so it must not keep a client's slot.

@@ -71,7 +71,7 @@ impl Lobby {
     /// endpoints, or holds them itself. Calls that were drawn here could miss their deadlines while other nodes are serving.
     async fn defer_preface(&self, mut io: Io, remote: &Remote, port: &PortState) -> Option<Io> {
         let no_node_serves = async {
-            while !self.cluster_awaits_auth().await {
+            while !self.cluster_awaits_auth(remote).await {
                 sleep(POLL_INTERVAL).await;
             }
         };

@@ -45,7 +45,7 @@ impl Lobby {
         let expired = async {
             match timeout {
                 Some(timeout) => sleep(timeout).await,
-                None if self.awaits_operator().await => {}
+                None if self.awaits_operator(remote).await => {}
                 None => stalled(progress).await,
             }
         };

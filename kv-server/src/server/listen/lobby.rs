@@ -4,7 +4,7 @@ use std::{io, sync::Arc};
 
 use kv_node::cluster::tls::NodeTls;
 use kv_replica::Progress;
-use kv_service::{BackgroundJob, Transport};
+use kv_service::BackgroundJob;
 use tokio::sync::{Semaphore, SetOnce};
 
 use crate::server::{
@@ -16,7 +16,7 @@ use crate::server::{
 pub(super) const IN_PROCESS: &str = "this process";
 
 const AWAITING_AUTH: &str = "waiting for authentication to be enabled; until then, use the admin socket on its machine, \
-    `--endpoints unix:DATA_DIR/admin.sock`";
+    `--endpoints unix:DATA_DIR/admin.sock`. To serve anyone instead, a node needs KV_INSECURE=true, and no `auth.required`";
 
 /// The state of the accept loops. Those for clients and probes run while the node starts, whereas peers wait in the backlog.
 pub(crate) struct Lobby {
@@ -38,11 +38,10 @@ pub(crate) struct Lobby {
 
 impl Lobby {
     /// Returns the node's activity if it does not serve this client yet: it is starting, its gate is closed, or
-    /// `auth.required` is not met.
+    /// authentication has yet to be enabled.
     pub(super) fn closed_to(&self, remote: &Remote) -> Option<String> {
         let Some(node) = self.node.get() else { return Some(self.progress.to_string()) };
-        let is_held = node.awaits_auth() && !matches!(remote.transport, Transport::Local);
-        let awaited = || is_held.then(|| AWAITING_AUTH.to_owned());
+        let awaited = || node.awaits_auth(remote).then(|| AWAITING_AUTH.to_owned());
         let activity = node.service.view().client_gate().closed().or_else(awaited);
         activity.filter(|_| &*remote.address != IN_PROCESS)
     }
@@ -59,19 +58,21 @@ impl Lobby {
     }
 
     /// Returns whether the cluster has yet to enable authentication, rather than this node to learn that it has.
-    pub(super) async fn cluster_awaits_auth(&self) -> bool {
-        let Some(node) = self.node.get().filter(|it| it.awaits_auth()) else { return false };
+    pub(super) async fn cluster_awaits_auth(&self, remote: &Remote) -> bool {
+        let Some(node) = self.node.get().filter(|it| it.awaits_auth(remote)) else { return false };
         // Without a leader the check would fail, and its result is cached.
         let has_leader = node.service.view().role().leader.is_some();
-        has_leader && node.service.health().is_ready().await.is_ok() && node.awaits_auth()
+        has_leader && node.service.health().is_ready().await.is_ok() && node.awaits_auth(remote)
     }
 
     /// Returns whether the node stays closed until an operator acts.
     #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "only etcd's requests wait"))]
-    pub(super) async fn awaits_operator(&self) -> bool {
+    pub(super) async fn awaits_operator(&self, remote: &Remote) -> bool {
         let is_superseded =
             self.node.get().is_some_and(|it| it.service.view().client_gate().is_superseded());
-        is_superseded || seeking::is_standing_by(&self.progress) || self.cluster_awaits_auth().await
+        is_superseded
+            || seeking::is_standing_by(&self.progress)
+            || self.cluster_awaits_auth(remote).await
     }
 
     /// Records a failure to accept a connection.
@@ -87,12 +88,5 @@ impl Lobby {
     /// Completes when the node has begun to shut down.
     pub(super) async fn stopping(&self) {
         self.node.wait().await.service.view().stopping().await;
-    }
-}
-
-impl Acceptor {
-    fn awaits_auth(&self) -> bool {
-        let view = self.service.view();
-        view.settings().auth.required && !view.is_auth_enabled()
     }
 }

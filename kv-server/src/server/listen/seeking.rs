@@ -5,7 +5,10 @@ use std::{future::pending, io, sync::Arc};
 use kv_config::listen::Scheme;
 use kv_net::{Io, Port};
 use kv_node::{
-    cluster::tls::NodeTls,
+    cluster::tls::{
+        NodeTls,
+        listener::{Anonymous, Requirements},
+    },
     discovery::{EtcdSource, Search, Start, cancelled},
     start::Environment,
 };
@@ -17,7 +20,7 @@ use raft_core::Membership;
 use raft_rpc::{Hello, Refusal, Refused, handshake};
 
 use crate::{
-    config::ServerConfig,
+    config::{OperationsConfig, ServerConfig},
     server::{
         StartError,
         listen::{
@@ -102,7 +105,9 @@ fn serve_during<T>(
     work: impl Future<Output = Result<T, OpenError>>,
 ) -> Result<T, StartError> {
     let incoming = Socket::incoming(sockets, &env.runtime)?;
-    let serve = |io, remote| serve(Arc::clone(search), env.tls.clone(), io, remote);
+    let serve = |io, remote| {
+        serve(Arc::clone(search), env.tls.clone(), env.settings.load_full(), io, remote)
+    };
     Ok(runtime.block_on(async {
         let accepting = async {
             brief::accept(incoming, pending(), serve).await;
@@ -128,11 +133,14 @@ pub(super) fn may_claim(tls: Option<&NodeTls>, remote: &Remote, address: &str) -
 async fn serve(
     search: Arc<Search>,
     tls: Option<Arc<NodeTls>>,
+    settings: Arc<OperationsConfig>,
     io: Io,
     mut remote: Remote,
 ) -> Result<(), ConnectionError> {
     let (mut io, first) = remote.secure(io, tls.as_deref(), Port::Peer).await?;
-    if remote.lacks_tls() && (remote.scheme == Scheme::Tls || search.requires_tls()) {
+    let requirements =
+        Requirements { settings: &settings, tls: tls.as_deref(), cluster_requires_tls: false };
+    if requirements.anonymous(remote.arrival(Port::Peer)) == Anonymous::NeedsTls {
         let ours = Hello::of_client(None);
         let (theirs, _version) =
             handshake::receive_after(first, &mut io, &ours, Port::Peer).await?;

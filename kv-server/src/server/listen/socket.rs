@@ -20,7 +20,10 @@ use futures::{
 };
 use kv_config::listen::{ListenAddress, ListenSocket, Scheme};
 use kv_net::{Io, Port, tcp_io, widen_backlog};
-use kv_node::cluster::tls::{NodeTls, listener};
+use kv_node::cluster::tls::{
+    NodeTls,
+    listener::{self, Arrival},
+};
 use kv_service::Transport;
 use raft_rpc::{HandshakeError, handshake};
 use socket2::{Domain, Type};
@@ -42,6 +45,8 @@ pub(crate) struct Remote {
     pub(crate) transport: Transport,
     pub(crate) scheme: Scheme,
     pub(crate) protocols: Protocols,
+    /// See [`Arrival::is_local`].
+    is_local: bool,
 }
 
 impl Remote {
@@ -52,14 +57,26 @@ impl Remote {
             transport: Transport::Local,
             scheme: Scheme::Unspecified,
             protocols: Protocols::All,
+            is_local: true,
         }
     }
 
-    fn at(address: SocketAddr, (scheme, protocols): (Scheme, Protocols)) -> Self {
+    fn at(address: SocketAddr, to: SocketAddr, (scheme, protocols): (Scheme, Protocols)) -> Self {
         // A listener on `[::]` sees IPv4 clients at mapped addresses.
         let ip = address.ip().to_canonical();
         let transport = if ip.is_loopback() { Transport::Loopback } else { Transport::Plaintext };
-        Self { address: ip.to_string().into(), transport, scheme, protocols }
+        // The sidecar of a service mesh relays other machines from a loopback address, but to the address that they have dialled.
+        let is_local = ip.is_loopback() && to.ip().to_canonical().is_loopback();
+        Self { address: ip.to_string().into(), transport, scheme, protocols, is_local }
+    }
+
+    pub(crate) const fn arrival(&self, port: Port) -> Arrival {
+        Arrival {
+            port,
+            scheme: self.scheme,
+            is_encrypted: !self.lacks_tls(),
+            is_local: self.is_local,
+        }
     }
 
     pub(crate) const fn lacks_tls(&self) -> bool {
@@ -246,10 +263,10 @@ impl Socket {
                 accepted.map(move |accepted| Ok(unix_connection(accepted?.0, &file, kind))).boxed()
             }
             #[cfg(feature = "simulation")]
-            Listener::Simulated(backlog, _address) => {
-                let backlog = Arc::clone(backlog);
+            Listener::Simulated(backlog, address) => {
+                let (backlog, to) = (Arc::clone(backlog), *address);
                 let accepted = stream::poll_fn(move |cx| backlog.lock().poll_recv(cx));
-                accepted.map(move |(io, from)| Ok((io, Remote::at(from, kind)))).boxed()
+                accepted.map(move |(io, from)| Ok((io, Remote::at(from, to, kind)))).boxed()
             }
         })
     }
@@ -275,9 +292,9 @@ impl Socket {
                 Ok(unix_connection(tokio::net::UnixStream::from_std(stream)?, file, kind))
             }
             #[cfg(feature = "simulation")]
-            Listener::Simulated(backlog, _address) => {
+            Listener::Simulated(backlog, address) => {
                 let (io, from) = backlog.lock().try_recv().map_err(io::Error::other)?;
-                Ok((io, Remote::at(from, kind)))
+                Ok((io, Remote::at(from, *address, kind)))
             }
         }
     }
@@ -287,7 +304,8 @@ fn tcp_connection(
     (stream, from): (tokio::net::TcpStream, SocketAddr),
     kind: (Scheme, Protocols),
 ) -> io::Result<(Io, Remote)> {
-    Ok((tcp_io(stream).map_err(as_aborted)?, Remote::at(from, kind)))
+    let remote = Remote::at(from, stream.local_addr().map_err(as_aborted)?, kind);
+    Ok((tcp_io(stream).map_err(as_aborted)?, remote))
 }
 
 fn unix_connection(
@@ -296,7 +314,8 @@ fn unix_connection(
     (scheme, protocols): (Scheme, Protocols),
 ) -> (Io, Remote) {
     let address = file.0.to_string_lossy().into();
-    (Box::new(stream), Remote { address, transport: Transport::Loopback, scheme, protocols })
+    let transport = Transport::Loopback;
+    (Box::new(stream), Remote { address, transport, scheme, protocols, is_local: true })
 }
 
 /// Translates an error in setting the options of an accepted socket. macOS returns `EINVAL` after a reset.

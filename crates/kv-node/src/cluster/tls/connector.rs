@@ -1,6 +1,6 @@
 //! [`PeerConnector`]: dials peers with or without TLS.
 //!
-//! A running cluster migrates to TLS node by node: a peer that does not speak TLS is redialled without it. Once a peer has
+//! An open cluster migrates to TLS node by node: a peer that does not speak TLS is redialled without it. Once a peer has
 //! used TLS there is no fallback, which prevents a downgrade by an impostor. There is none for an `https://` URL
 //! either, and a node that follows etcd goes by the scheme alone.
 
@@ -17,7 +17,7 @@ use kv_state::access::LiveAccess;
 use parking_lot::Mutex;
 use raft_core::NodeId;
 
-use super::NodeTls;
+use super::{NodeTls, fallback::Fallback, is_loopback};
 use crate::cluster::{ClusterHandle, url_address};
 
 /// A connector that uses TLS with the peers that support it.
@@ -33,6 +33,16 @@ pub(crate) struct PeerConnector {
     pub(crate) secured: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
+impl PeerConnector {
+    /// Returns whether the settings or the cluster forbid plaintext to `address`.
+    fn requires_tls(&self, address: &str) -> bool {
+        let certified = self.tls.as_ref().filter(|tls| tls.config.files().next().is_some());
+        let by_cluster = self.access.as_ref().is_some_and(|access| access.now().requires_tls());
+        by_cluster && (certified.is_some() || !is_loopback(address))
+            || certified.is_some_and(|tls| tls.is_required_for(address))
+    }
+}
+
 impl Connector for PeerConnector {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Io>> {
         self.connect_to(address, None)
@@ -44,13 +54,7 @@ impl Connector for PeerConnector {
         expected: Option<NodeId>,
     ) -> BoxFuture<'static, io::Result<Io>> {
         let by_scheme = self.cluster.upgrade().and_then(|cluster| cluster.scheme_has_tls(address));
-        // A node without any certificate is exempt from the cluster's requirement, so that an operator can regain access.
-        let certified = self.tls.as_ref().filter(|tls| tls.config.files().next().is_some());
-        let is_required = by_scheme == Some(true)
-            || certified.is_some_and(|tls| {
-                tls.is_required()
-                    || self.access.as_ref().is_some_and(|access| access.now().requires_tls())
-            });
+        let is_required = by_scheme == Some(true) || self.requires_tls(address);
         let skips_tls = |tls: &NodeTls| {
             tls.policy.follows_url_scheme && by_scheme == Some(false) && !is_required
         };
@@ -64,18 +68,18 @@ impl Connector for PeerConnector {
             },
         };
         let dialler = dialler.over(Arc::clone(&self.connector));
-        let (connector, secured) = (Arc::clone(&self.connector), Arc::clone(&self.secured));
+        let this = self.clone();
         let is_required = is_required || tls.is_some_and(|tls| tls.policy.follows_url_scheme);
         let address = address.to_owned();
         Box::pin(async move {
             let error = match dialler.connect_to(&address, expected).await {
                 Ok(io) => {
-                    secured.lock().extend(expected);
+                    this.secured.lock().extend(expected);
                     return Ok(io);
                 }
                 Err(error) => error,
             };
-            let was_secured = expected.is_none_or(|node| secured.lock().contains(&node));
+            let was_secured = expected.is_none_or(|node| this.secured.lock().contains(&node));
             // A node without TLS closes the connection without responding.
             let is_silent = matches!(
                 error.kind(),
@@ -84,7 +88,8 @@ impl Connector for PeerConnector {
             if is_required || was_secured || !is_silent {
                 return Err(error);
             }
-            connector.connect(&address).await
+            let io = this.connector.connect(&address).await?;
+            Ok(Box::new(Fallback { io, is_forbidden: move || this.requires_tls(&address) }) as Io)
         })
     }
 

@@ -184,12 +184,7 @@ impl Loaded {
     pub(super) fn overdue(&self, now: u64) -> Option<String> {
         let overdue = self.lifetimes.iter().filter(|(_what, it)| it.overdue_at() <= now);
         let (what, validity) = overdue.min_by_key(|(_what, it)| it.not_after)?;
-        let when = match validity.not_after.saturating_sub(now) {
-            0 => "has expired".to_owned(),
-            left @ ..7_200 => format!("expires in {} minutes", left / 60),
-            left @ ..172_800 => format!("expires in {} hours", left / 3_600),
-            left => format!("expires in {} days", left / 86_400),
-        };
+        let when = expiry_text(*validity, now);
         let is_own = |it: &&Own| what.ends_with(&*it.identity.file().to_string_lossy());
         let remedy = match self.own.iter().find(is_own).is_some_and(Own::is_generated) {
             true => "restart the node, which then signs a new one",
@@ -292,5 +287,15 @@ impl Own {
             add(TlsProblemKind::Host, &text);
         }
         problems
+    }
+}
+
+/// Describes the end of a certificate's validity, as a phrase that follows its name.
+pub(crate) fn expiry_text(validity: Validity, now: u64) -> String {
+    match validity.not_after.saturating_sub(now) {
+        0 => "has expired".to_owned(),
+        left @ ..7_200 => format!("expires in {} minutes", left / 60),
+        left @ ..172_800 => format!("expires in {} hours", left / 3_600),
+        left => format!("expires in {} days", left / 86_400),
     }
 }

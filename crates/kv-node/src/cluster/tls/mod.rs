@@ -1,6 +1,7 @@
 //! [`NodeTls`]: TLS for incoming and outgoing connections.
 
 mod connector;
+mod fallback;
 mod host_rule;
 pub mod listener;
 mod loaded;
@@ -9,6 +10,7 @@ mod reload;
 
 use std::{
     io,
+    net::IpAddr,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -17,7 +19,7 @@ use arc_swap::ArcSwap;
 use kv_config::{
     operations::LiveOperations,
     policies::TlsPolicy,
-    tls::{PeerVerify, TlsConfig, system_cas},
+    tls::{TlsConfig, system_cas},
 };
 use kv_net::{
     Connector, Io, Port,
@@ -27,7 +29,11 @@ use parking_lot::Mutex;
 use raft_core::NodeId;
 use tokio::time::timeout;
 
-pub(crate) use self::{connector::PeerConnector, loaded::Expected, peers::Known};
+pub(crate) use self::{
+    connector::PeerConnector,
+    loaded::{Expected, expiry_text},
+    peers::Known,
+};
 use self::{
     host_rule::HostRule,
     loaded::{Loaded, TlsProblem, TlsProblemKind, Usage},
@@ -214,6 +220,12 @@ impl NodeTls {
         self.operations.load().tls.as_ref().is_some_and(|tls| tls.required)
     }
 
+    /// Returns whether this node's settings forbid dialling the peer at `address` without TLS.
+    pub(crate) fn is_required_for(&self, address: &str) -> bool {
+        let is_guarded = !is_loopback(address) && !self.operations.load().insecure;
+        self.is_required() || is_guarded && self.serves(Port::Peer)
+    }
+
     /// Returns whether clients must present a certificate.
     pub fn wants_client_cert(&self) -> bool {
         self.operations.load().tls.as_ref().is_some_and(|tls| tls.client_cert)
@@ -221,12 +233,12 @@ impl NodeTls {
 
     /// Returns whether a TLS connection to `port` needs a certificate.
     fn demands_certificate(&self, port: Port) -> bool {
-        let has_ca = self.config.port(port, self.policy).is_some_and(|it| it.ca.is_some());
         match port {
             Port::Client => {
+                let has_ca = self.config.port(port, self.policy).is_some_and(|it| it.ca.is_some());
                 self.wants_client_cert() || has_ca && self.policy.ca_requires_certificate
             }
-            Port::Peer => has_ca && self.config.peer_verify != PeerVerify::Server,
+            Port::Peer => self.config.verifies_peers(self.policy),
         }
     }
 
@@ -280,6 +292,13 @@ impl NodeTls {
     }
 }
 
-fn unix_now() -> u64 {
+/// Returns whether an address is known to be on this machine without a lookup.
+#[must_use]
+pub fn is_loopback(address: &str) -> bool {
+    let host = kv_net::tls::host_of(address);
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
+}
+
+pub(crate) fn unix_now() -> u64 {
     kv_runtime::unix_time().as_secs()
 }

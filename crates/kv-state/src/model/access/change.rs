@@ -81,7 +81,7 @@ impl Access {
     }
 
     fn has_role(&self, user: &str, role: &str) -> bool {
-        self.user(user).is_some_and(|user| user.roles.iter().any(|own| own == role))
+        self.user(user).is_some_and(|user| user.has_role(role))
     }
 
     /// Rejects a change that would succeed without doing what the operator meant. Repeating a grant is not such a change.

@@ -33,8 +33,8 @@ use std::{
 
 use bytes::Bytes;
 use kv_types::{
-    ANONYMOUS, AccessReport, BACKUP, ClusterAlarm, KeyRange, OPERATOR, Permission, READER, ROOT,
-    Redacted, RoleReport, TokenId, UserReport, WireError,
+    ANONYMOUS, AccessReport, BACKUP, ClusterAlarm, KeyRange, METRICS, OPERATOR, Permission, READER,
+    ROOT, Redacted, RoleReport, TokenId, UserReport, WireError,
     revocation::{ROLE_PREFIX, Revocation},
     show_name,
 };
@@ -112,6 +112,12 @@ pub struct User {
     /// The hash of the password or key; empty if there is none.
     pub secret: Redacted<String>,
     roles: Vec<String>,
+}
+
+impl User {
+    fn has_role(&self, role: &str) -> bool {
+        self.roles.iter().any(|own| own == role)
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -251,6 +257,12 @@ impl Access {
                 keys,
             ),
             Need::Operate => permissions.clone().any(|it| *it == Permission::Operate),
+            Need::Metrics => {
+                let is_granted = |(_name, user): (_, &User)| user.has_role(METRICS);
+                self.roles.get(METRICS).is_some_and(|role| role.permissions.is_empty())
+                    && self.user_by_id(user).is_some_and(is_granted)
+                    || self.permits(user, Need::Operate)
+            }
             Need::Admin => permissions.clone().any(|it| *it == Permission::Admin),
             Need::Identity(name) => {
                 user != NOBODY && self.names.get(&user).is_some_and(|own| own == name)
@@ -279,6 +291,17 @@ impl Access {
     /// Returns whether that is the user's only role.
     pub fn only_takes_backups(&self, user: UserId) -> bool {
         self.takes_backups(user) && self.user_by_id(user).is_some_and(|it| it.1.roles.len() == 1)
+    }
+
+    /// Returns a role with permissions that can be extended without affecting any other user.
+    pub fn own_role(&self, user: UserId) -> Option<&str> {
+        let is_editable = |role: &&str| {
+            *role != ROOT && self.roles.get(*role).is_some_and(|it| !it.permissions.is_empty())
+        };
+        let is_shared =
+            |role: &str| self.users.values().any(|it| it.id != user && it.has_role(role));
+        let roles = self.user_by_id(user)?.1.roles.iter().map(String::as_str);
+        roles.filter(is_editable).find(|role| !is_shared(role))
     }
 
     /// Returns the furthest-reaching range with `key` that a user may write.
@@ -318,24 +341,18 @@ impl Access {
     /// Returns the error for a user who lacks a permission.
     pub fn denied(&self, node: u64, user: UserId, need: Need<'_>) -> WireError {
         let name = self.shown_name(user);
-        let range = |keys: Keys<'_>| match keys {
-            Keys::One(key) => KeyRange {
-                start: Bytes::copy_from_slice(key),
-                end: Some([key, b"\0"].concat().into()),
-            },
-            Keys::Range(range) => range.clone(),
-        };
         let (what, of_kind): (String, fn(&Permission) -> bool) = match need {
             Need::Something | Need::Login => ("use this cluster".to_owned(), |_| true),
             Need::Read(keys) => {
-                let what = Permission::Read(range(keys)).to_string();
+                let what = Permission::Read(keys.to_range()).to_string();
                 (what, |it| matches!(it, Permission::Read(_)))
             }
             Need::Write(keys) => {
-                let what = Permission::Write(range(keys)).to_string();
+                let what = Permission::Write(keys.to_range()).to_string();
                 (what, |it| matches!(it, Permission::Write(_)))
             }
             Need::Operate => (Permission::Operate.to_string(), |_| false),
+            Need::Metrics => ("read the metrics".to_owned(), |_| false),
             Need::Admin => (Permission::Admin.to_string(), |_| false),
             Need::Identity(other) => {
                 (format!("change the secret of {}", show_name(other)), |_| false)

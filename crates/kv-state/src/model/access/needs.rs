@@ -29,6 +29,18 @@ impl Keys<'_> {
         static RANGE: KeyRange = KeyRange { start: Bytes::new(), end: None };
         Self::Range(&RANGE)
     };
+
+    /// Returns the keys as a range.
+    #[must_use]
+    pub fn to_range(self) -> KeyRange {
+        match self {
+            Self::One(key) => KeyRange {
+                start: Bytes::copy_from_slice(key),
+                end: Some([key, b"\0"].concat().into()),
+            },
+            Self::Range(range) => range.clone(),
+        }
+    }
 }
 
 /// A permission that a request requires.
@@ -44,6 +56,8 @@ pub enum Need<'a> {
     Write(Keys<'a>),
     /// The permission to operate the cluster.
     Operate,
+    /// The role [`METRICS`](kv_types::METRICS), or [`Need::Operate`].
+    Metrics,
     /// The permission to change users and roles.
     Admin,
     /// Being this user, or [`Need::Admin`].
