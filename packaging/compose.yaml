@@ -8,6 +8,7 @@ x-node: &node
     - --peers=kv-1=http://kv-1:4331,kv-2=http://kv-2:4331,kv-3=http://kv-3:4331
     - --cluster-token=${COMPOSE_PROJECT_NAME}
   environment:
+    KV_INSECURE: "true"
     KVCTL_ENDPOINTS: unix:/data/admin.sock
   healthcheck:
     # A linearizable read, which needs a quorum.

@@ -24,7 +24,7 @@ clusterDomain: cluster.local
 ipv6: false
 
 tls:
-  # On by default, except with bitnami.enabled. It cannot be changed later.
+  # On by default, except with bitnami.enabled. It cannot be changed later. Without it, only the NetworkPolicy guards the peer port.
   enabled: null
   # A Secret with tls.crt, tls.key and ca.crt. Without it or an issuer, the chart generates a certificate for ten years.
   existingSecret: ""
@@ -37,12 +37,13 @@ tls:
   clientAuth: false
 
 auth:
+  # Without it or tls.clientAuth, every pod that can reach the Service has full access.
   enabled: true
   # A Secret with the password of root. Without it, the chart generates one.
   existingSecret: ""
   # Its key: `password` by default, or `etcd-root-password` with bitnami.enabled.
   existingSecretKey: ""
-  # Key prefixes, and permissions for the whole cluster. The roles root, operator, reader and backup are built in.
+  # Key prefixes, and permissions for the whole cluster. The roles root, operator, reader, backup and metrics are built in.
   #   shop: {read: [shop/, shared/], write: [shop/], operate: false, admin: false}
   roles: {}
   # A user's password is generated into the Secret FULLNAME-user-NAME, unless it has `existingSecret` or `password: false`.

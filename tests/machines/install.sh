@@ -69,7 +69,7 @@ within_a_minute 2 "kv-server_${VERSION}_$architecture.deb" "The Debian package"
 follow 1 "/root/kv-server-$VERSION-linux-$architecture" "As a service"
 follow 3 /release "The Debian package"
 for n in 1 2 3; do
-    on $n sed -i "/^\[node\]/a id = $n\ncluster = ['1=node1:4331/node1:3331', '2=node2:4331/node2:3331', '3=node3:4331/node3:3331']" \
+    on $n sed -i "/^\[node\]/a insecure = true\nid = $n\ncluster = ['1=node1:4331/node1:3331', '2=node2:4331/node2:3331', '3=node3:4331/node3:3331']" \
         /etc/kv-server/kv.toml
     on $n '/usr/bin/kv-server check-config /etc/kv-server/kv.toml; systemctl enable --now kv-server' >> service.log 2>&1
 done

@@ -48,6 +48,10 @@
 {{- end }}
 {{- end }}
 
+{{- if and (or $values.auth.enabled $values.tls.clientAuth) (not $kv.peerTLS) (not $values.networkPolicy.enabled) }}
+{{- fail "without TLS between the nodes, any pod could bypass authentication through the peer port: keep networkPolicy.enabled" }}
+{{- end }}
+
 {{- with $values.auth }}
 {{- $builtIn := list "root" "operator" "reader" "backup" }}
 {{- if and (not .enabled) (or .users .roles .existingSecret) }}
@@ -62,7 +66,7 @@
 {{- end }}
 {{- range $user, $it := .users }}
 {{- range $it.roles }}
-{{- if not (or (has . $builtIn) (hasKey $values.auth.roles .)) }}
+{{- if not (or (has . $builtIn) (eq . "metrics") (hasKey $values.auth.roles .)) }}
 {{- fail (printf "the user %s has the role %s, which is not in auth.roles" $user .) }}
 {{- end }}
 {{- end }}

@@ -45,6 +45,9 @@ spec:
         {{- if .Values.auth.enabled }}
         - {name: KV_AUTH_REQUIRED, value: "true"}
         {{- end }}
+        {{- if not (and $kv.tls (or .Values.auth.enabled .Values.tls.clientAuth)) }}
+        - {name: KV_INSECURE, value: "true"}
+        {{- end }}
         {{- if .Values.bitnami.enabled }}
         # Unlike etcd's two states, this one lets a node join and replace itself.
         - {name: KV_CLUSTER_STATE, value: auto}
