@@ -210,7 +210,7 @@ async fn beside_a_greedy_user(greedy: Op<'static>, command: &[&str], expected: &
 fn doctor_reports_unprotected_ports() {
     const SCRIPT: &str = r#"
         ip link set lo up
-        "$0" run --id 1 --data-dir "$2" --listen-client 0.0.0.0:3331 --listen-peer 127.0.0.1:4331 \
+        "$0" run --insecure --id 1 --data-dir "$2" --listen-client 0.0.0.0:3331 --listen-peer 127.0.0.1:4331 \
             --cluster 1=127.0.0.1:4331/127.0.0.1:3331 > /dev/null 2>&1 &
         for _ in $(seq 100); do
             told=$("$1" --endpoints 127.0.0.1:3331 --timeout 2s doctor -o plain 2>&1)
