@@ -15,6 +15,7 @@ mod backup_worst_day;
 mod bench;
 mod certificates;
 mod client_library;
+mod closed;
 mod console_api;
 mod console_browser;
 mod console_page;

@@ -1,0 +1,41 @@
+//! A node is closed to other machines unless it is opened. The scenarios are in `closed.sh`, and need `curl`, `ip` and network namespaces.
+
+use std::process::Command;
+
+use kv_server::require;
+use tests::programs;
+
+use crate::tls::words;
+
+fn run(scenario: &str) {
+    require::program("curl", "curl");
+    require::program("ip", "iproute2");
+    let (directory, programs) = (tempfile::tempdir().unwrap(), programs!());
+    let mut script = Command::new("timeout");
+    script.args(["120", "unshare", "--net", "bash", "-c", include_str!("closed.sh"), "bash", scenario]);
+    script.env("SERVER", &programs.node).env("KVCTL", &programs.kvctl).current_dir(&directory);
+    let output = script.output().unwrap();
+    assert!(output.status.success(), "{}", words(&output));
+}
+
+macro_rules! scenarios {
+    ($($name:ident),+ $(,)?) => {$(
+        #[test]
+        #[ignore = "needs namespaces and curl"]
+        fn $name() {
+            run(stringify!($name));
+        }
+    )+};
+}
+
+scenarios!(
+    open_peer_port_needs_the_setting,
+    clients_wait_for_authentication,
+    required_certificates_replace_logins,
+    required_tls_outlasts_the_certificate,
+    reload_closes_an_open_cluster,
+    reload_cannot_shut_out_all_peers,
+    reload_ends_plaintext_logins,
+    restore_refuses_to_leave_keys_open,
+    cut_over_refuses_a_cluster_that_would_serve_nobody,
+);

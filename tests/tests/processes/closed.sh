@@ -1,0 +1,175 @@
+# shellcheck shell=bash
+# The scenarios of closed.rs. Each runs in a network namespace, where a node takes 10.0.0.N for another machine.
+set -euo pipefail
+trap 'jobs -p | xargs -r kill -9; tail -n 20 log-* >&2' EXIT
+export XDG_CONFIG_HOME=$PWD/config ETCDCTL_API=3
+ip link set lo up
+for n in 1 2 3; do ip address add "10.0.0.$n/32" dev lo; done
+echo correct-horse > password
+declare -A pid
+
+fail() { echo "line ${BASH_LINENO[-2]}: $*" >&2; exit 1; }
+eventually() { until "$@" > /dev/null 2>&1; do sleep 0.05; done; }
+# says CODE TEXT COMMAND…
+says() {
+    local said code=0
+    said=$("${@:3}" 2>&1) || code=$?
+    [[ $code = "$1" && $said == *"$2"* ]] || fail "${*:3} exited with $code: $said"
+}
+prints() { [[ $("${@:2}" 2>&1) == *"$1"* ]]; }
+lacks() { ! prints "$@"; }
+has_ended() { ! kill -0 "$1"; }
+
+kv() { "$KVCTL" --timeout 30s "$@"; }
+admin() { kv --yes --endpoints "unix:data-${AT:-1}/admin.sock" "$@"; }
+remote() { kv --endpoints 10.0.0.1:3331 --tls-ca certs/ca.pem "$@"; }
+http() { curl -s -m 30 --noproxy '*' --cacert certs/ca.pem "$@"; }
+range() { http -d '{"key":"YQ=="}' "${@:2}" "$1/v3/kv/range"; }
+# watch_json URL [OPTION…]: watches the key a in the background, and returns once the watch has started.
+watch_json() {
+    : > events
+    curl -sN --noproxy '*' --cacert certs/ca.pem -d '{"create_request":{"key":"YQ=="}}' "${@:2}" "$1/v3/watch" > events &
+    eventually grep created events
+}
+protect() { admin user add alice < password && admin user grant alice root && admin auth enable; }
+
+TLS=$'[tls]\ncert = "certs/node-shared.pem"\nkey = "certs/node-shared.key"\nca = "certs/ca.pem"\n'
+kv tls init --host 10.0.0.1 --host 10.0.0.2 --host 10.0.0.3 --host 127.0.0.1 > /dev/null 2>&1
+kv tls user alice > /dev/null
+CERTIFICATE=(--tls-cert certs/user-alice.pem --tls-key certs/user-alice.key)
+
+# configure N TEXT: writes a node's file, with TEXT at the end of [node].
+configure() {
+    printf '[node]\nname = "n%s"\npeers = "%s"\nadvertise-peer = "http://10.0.0.%s:4331"\ndata-dir = "data-%s"\n' \
+        "$1" "${PEERS:-n1=http://10.0.0.1:4331}" "$1" "$1" > "$1.toml"
+    printf 'listen-client = "%s"\nlisten-peer = "10.0.0.%s:4331"\n%s\n' "${LISTEN:-10.0.0.$1:3331,127.0.0.$1:3331}" "$1" "$2" >> "$1.toml"
+}
+start() { configure "$@"; "$SERVER" run --config "$1.toml" >> "log-$1" 2>&1 & pid[$1]=$!; }
+ready() { start "$@"; AT=$1 admin put a secret > /dev/null; }
+stop() { kill "${pid[$1]}"; wait "${pid[$1]}"; }
+reload() { configure "$@"; kill -HUP "${pid[$1]}"; }
+# joins: node 2, which has no certificate, tries to join. Returns once node 1 has refused or admitted it.
+joins() {
+    start 2 'insecure = true'
+    until grep -q 'connection refused or closed.*peer' log-1; do
+        if AT=2 admin --timeout 100ms get a --stale > /dev/null 2>&1; then return 0; fi
+    done
+    return 1
+}
+
+open_peer_port_needs_the_setting() {
+    configure 1 ''
+    says 2 'set KV_INSECURE=true' "$SERVER" run --config 1.toml
+    says 2 'set KV_INSECURE=true' "$SERVER" check-config 1.toml
+    configure 1 "${TLS}peer-verify = 'none'"
+    says 2 'peers are not authenticated' "$SERVER" run --config 1.toml
+    export KV_INSECURE=true
+    ready 1 ''
+    says 0 ok "$SERVER" check-config 1.toml
+    says 0 secret kv --endpoints 10.0.0.1:3331 get a
+    joins || fail 'an open cluster has refused a node'
+}
+
+clients_wait_for_authentication() {
+    LISTEN=0.0.0.0:3331 ready 1 "$TLS"
+    says 3 KV_INSECURE=true remote --timeout 1s get a
+    says 3 KV_INSECURE=true remote --timeout 1s "${CERTIFICATE[@]}" get a
+    says 0 'waiting for authentication' range https://10.0.0.1:3331
+    says 0 'waiting for authentication' range http://10.0.0.1:3331
+    # As the sidecar of a service mesh relays another machine.
+    says 0 'waiting for authentication' range http://10.0.0.1:3331 --interface 127.0.0.6
+    says 0 secret kv --endpoints 127.0.0.1:3331 get a
+    eventually prints 'refused until authentication is enabled' admin doctor
+    ! joins || fail 'a node without a certificate has joined'
+
+    protect
+    says 0 secret remote "${CERTIFICATE[@]}" get a
+    says 4 'may not read' remote get a
+    says 3 'only connections with TLS' kv --endpoints 10.0.0.1:3331 --timeout 1s get a
+    says 0 ok http http://10.0.0.1:3331/livez
+
+    watch_json https://10.0.0.1:3331 --user alice:correct-horse
+    admin auth disable
+    eventually has_ended $!
+    says 3 KV_INSECURE=true remote --timeout 1s get a
+}
+
+required_certificates_replace_logins() {
+    LISTEN=10.0.0.1:3331,http://10.0.0.1:3332 ready 1 "${TLS}client-cert = true"
+    says 0 secret remote "${CERTIFICATE[@]}" get a
+    says 0 ok http http://10.0.0.1:3331/livez
+    says 0 'waiting for authentication' range http://10.0.0.1:3332
+}
+
+required_tls_outlasts_the_certificate() {
+    ready 1 "insecure = true
+$TLS"
+    admin tls require
+    stop 1
+    ready 1 'insecure = true'
+    says 3 'only connections with TLS' kv --endpoints 10.0.0.1:3331 --timeout 1s get a
+    says 0 secret kv --endpoints 127.0.0.1:3331 get a
+    ! joins || fail 'a node without a certificate has joined'
+}
+
+reload_closes_an_open_cluster() {
+    ready 1 "insecure = true
+$TLS"
+    admin members add 10.0.0.2:4331/10.0.0.2:3331 > /dev/null
+    "$SERVER" run --insecure --id 2 --join --cluster-id "$(admin status -o json | grep -oP '"cluster_id":"\K\w+' | head -n 1)" \
+        --data-dir data-2 --listen-client 10.0.0.2:3331 --listen-peer 10.0.0.2:4331 > log-2 2>&1 &
+    AT=2 says 0 secret admin get a
+    watch_json https://10.0.0.1:3331
+    reload 1 "$TLS"
+    eventually has_ended $!
+    admin put a later > /dev/null
+    eventually prints 'node 2' admin doctor
+    AT=2 says 0 secret admin get a --stale
+}
+
+reload_cannot_shut_out_all_peers() {
+    ready 1 'insecure = true'
+    reload 1 ''
+    eventually prints 'peers are not authenticated' admin doctor
+    says 0 secret kv --endpoints 10.0.0.1:3331 get a
+}
+
+reload_ends_plaintext_logins() {
+    ready 1 $'insecure = true\n[auth]\nallow-plaintext = true'
+    protect
+    watch_json http://10.0.0.1:3331 --user alice:correct-horse
+    local watch=$!
+    # Any other change leaves it alone.
+    reload 1 $'insecure = true\n[auth]\nallow-plaintext = true\n[quota]\nsize = "1GiB"'
+    eventually grep 'reloaded the configuration' log-1
+    admin put a later > /dev/null
+    eventually grep "$(printf later | base64)" events
+    reload 1 'insecure = true'
+    eventually has_ended $watch
+}
+
+restore_refuses_to_leave_keys_open() {
+    ready 1 "$TLS"
+    protect
+    admin snapshot save optional.zst > /dev/null 2>&1
+    admin tls require
+    admin snapshot save required.zst > /dev/null 2>&1
+    stop 1
+    rm -r data-1
+    start 1 'insecure = true'
+    eventually prints 'level 7' admin upgrade
+    says 4 'any machine can join' admin snapshot restore required.zst
+    says 4 'admin.sock' kv --endpoints 10.0.0.1:3331 snapshot restore optional.zst
+    [ "$(admin user list 2> /dev/null | cut -f 1)" = anonymous ] || fail 'a refused restore has added a user'
+    says 0 'restored: 1 key' admin snapshot restore optional.zst -o table
+}
+
+cut_over_refuses_a_cluster_that_would_serve_nobody() {
+    "$SERVER" etcd --data-dir etcd > log-etcd 2>&1 &
+    eventually kv --endpoints 127.0.0.1:2379 put a 1
+    start 1 "$TLS"
+    says 4 KV_INSECURE=true admin import --from-etcd 127.0.0.1:2379 --follow --cut-over now
+    says 0 '' kv --endpoints 127.0.0.1:2379 put a 2
+}
+
+"$1"
