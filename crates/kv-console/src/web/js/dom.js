@@ -44,21 +44,29 @@ export function fill(element, ...children) {
 
 /**
  * Like `fill`, but changes the existing nodes in place, so that focus, selection and scroll positions survive a live
- * update. The children must have no listeners.
+ * update. The children must have no listeners. An element with a `data-identity` or an `href` follows it to its new position, and
+ * never turns into another one.
  * @type {(element: Element, ...children: Child[]) => void}
  */
 export const morph = (element, ...children) => morphChildren(element, fill(new DocumentFragment(), children));
 
+const identity = (node) =>
+  node instanceof Element ? `${node.nodeName} ${node.getAttribute("data-identity") ?? node.getAttribute("href") ?? node.classList[0]}` : "";
+
 function morphChildren(element, model) {
-  const wanted = [...model.childNodes];
-  const existing = [...element.childNodes];
-  for (const surplus of existing.slice(wanted.length)) surplus.remove();
-  wanted.forEach((node, index) => {
-    const old = existing[index];
-    if (!old) element.append(node);
-    else if (old.nodeName !== node.nodeName) old.replaceWith(node);
-    else if (!old.isEqualNode(node)) morphNode(old, node);
+  const existing = Map.groupBy(element.childNodes, identity);
+  const children = [...model.childNodes].map((node) => {
+    const old = existing.get(identity(node))?.shift();
+    if (old && !old.isEqualNode(node)) morphNode(old, node);
+    return old ?? node;
   });
+  for (const surplus of [...existing.values()].flat()) surplus.remove();
+  let next = element.firstChild;
+  for (const child of children) {
+    // A node that is moved loses the focus, so the others move around it.
+    if (child === next || child.contains(document.activeElement)) next = child.nextSibling;
+    else element.insertBefore(child, next);
+  }
 }
 
 function morphNode(old, node) {

@@ -81,7 +81,7 @@ export function changesPage(signal, prefix) {
     },
     show(revisions, page) {
       const columns = ["Revision.number.wide", "Time.when", "Keys.fill", ".undo"];
-      morph(list, revisions.length > 0 && table(columns, revisions.map(row)), historyEnd(revisions, page));
+      morph(list, revisions.length > 0 && table(columns, revisions.map(row), revisions.map((it) => it.revision)), historyEnd(revisions, page));
     },
     moreLabel: "Look for older changes",
     requests: 4,

@@ -70,7 +70,7 @@ export function keyHistory(signal, key, mayWrite) {
       const [newest] = entries.values();
       const [wasNewest] = previous.values();
       if (newest !== wasNewest) {
-        if (wasNewest) wasNewest.open = false;
+        if (wasNewest && !wasNewest.querySelector(".body :focus")) wasNewest.open = false;
         // The diff of a new key would repeat its value, and that of a large one is slow to load.
         if (newest) newest.open = changes[0].kind !== "created" && changes[0].size < OPENED_BYTES_MAX;
       }

@@ -74,7 +74,8 @@ export const clientsPage = (signal) => {
     const { clients, total, missing } = await get("clients", {}, signal);
     const load = ["Requests/s.number", "Bytes/s.number.wide", "Watches.number.wide", "Leases.number.wide", "Unsent.number.wide"];
     const columns = ["Connection.wide", "User", "Address.wide", "Protocol.wide", "Age.number.wide", ...load, "Action.number"];
-    return [warnings(missing), table(columns, clients.map(clientRow)), rest(clients.length, total, "connection", "kvctl clients")];
+    const identities = clients.map(({ node, client }) => `${node}-${client.id} ${client.address}`);
+    return [warnings(missing), table(columns, clients.map(clientRow), identities), rest(clients.length, total, "connection", "kvctl clients")];
   });
   page.addEventListener("click", confirmDisconnect);
   return page;

@@ -120,13 +120,15 @@ export function pathHeading(path) {
 
 /**
  * Creates a table. A column is its title, optionally followed by classes: "Size.number". A row is a list of cells.
- * @type {(columns: string[], rows: Child[][]) => HTMLElement}
+ * In a live update, a row is recognized by its entry in `identities`, or else by its first link.
+ * @type {(columns: string[], rows: Child[][], identities?: (string | number)[]) => HTMLElement}
  */
-export function table(columns, rows) {
+export function table(columns, rows, identities = []) {
   const parts = columns.map((column) => column.split("."));
   const cell = (tag, index, content) => h([tag, ...parts[index].slice(1)].join("."), { "data-title": parts[index][0] }, content);
   const head = h("tr", parts.map(([title], index) => cell("th", index, title)));
   const body = rows.map((row) => h("tr", row.map((content, index) => cell("td", index, [content]))));
+  body.forEach((row, index) => (row.dataset.identity = String(identities[index] ?? row.querySelector("a")?.hash ?? "")));
   return h("div.table", h("table", h("thead", head), h("tbody", body)));
 }
 
