@@ -21,6 +21,7 @@ const FILES: &[(&str, &str)] = files![
     "js/bytes.js",
     "js/chart.js",
     "js/cluster.js",
+    "js/contact.js",
     "js/dialog.js",
     "js/diff_view.js",
     "js/dom.js",

@@ -41,8 +41,10 @@ use crate::{
 pub(super) const ROOT: &str = "/api/";
 
 /// The routes that serve this node's own copy while it has no leader.
-const STALE_ROUTES: [&str; 10] =
-    ["tree", "count", "keys", "search", "key", "diff", "history", "changes", "space", "export"];
+const STALE_ROUTES: [&str; 11] = [
+    "session", "tree", "count", "keys", "search", "key", "diff", "history", "changes", "space",
+    "export",
+];
 
 /// Returns whether a request is for one of the routes that take another method than `GET`.
 pub fn allows_method<B>(request: &Request<B>) -> bool {

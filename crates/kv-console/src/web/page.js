@@ -5,7 +5,7 @@ import { keyBrowser } from "./js/browser.js";
 import { clusterPage } from "./js/cluster.js";
 import { byId, h } from "./js/dom.js";
 import { leasePage, leasesPage, locksPage } from "./js/leases.js";
-import { followChanges } from "./js/live.js";
+import { followChanges, followHeartbeat } from "./js/live.js";
 import { clientsPage, eventsPage, limitsPage } from "./js/operations.js";
 import { currentRoute, href } from "./js/routes.js";
 import { accountControls, session, startSession } from "./js/session.js";
@@ -76,6 +76,7 @@ async function start() {
     .map(([name, label], index) => ({ name, link: h("a", { href: href(name), "data-shortcut": index + 1 }, label) }));
   byId("sections").append(...sections.map(({ link }) => link));
 
+  followHeartbeat(() => {});
   if (session.may_operate) followStatus();
   if (session.may_read) followChanges(session.revision);
   enableShortcuts();

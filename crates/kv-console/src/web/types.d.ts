@@ -25,6 +25,9 @@ type Page = (signal: AbortSignal, argument: Bytes) => HTMLElement;
 
 type KeyChange = { key: Bytes; kind: Api.Kind };
 
+/** The state of a poll: its latest data, its error, or that the data is too old to rely on. */
+type Polled<Data> = { data?: Data; error?: Error; isOutdated?: boolean };
+
 /** The load of the cluster at one time: requests per second, and latencies in milliseconds. */
 type Sample = { at: number; writes: number; reads: number; p50: number; p99: number };
 

@@ -30,7 +30,7 @@ export function onUnauthorized(handler) {
 }
 
 /**
- * Sets the function that is called after a 503 or a stale response, such as during an election.
+ * Sets the function that is called after a 429, a 503 or a stale response, such as during an election.
  * @type {(handler: () => void) => void}
  */
 export function onUnavailable(handler) {
@@ -68,7 +68,7 @@ async function request(path, parameters, options) {
       if (response.is_stale) reportUnavailable?.();
       return response;
     } catch (error) {
-      if (error.status === 503) reportUnavailable?.();
+      if (error.status === 503 || error.status === 429) reportUnavailable?.();
       if (error.status !== 401 || !reauthenticate) throw error;
       login ??= reauthenticate().finally(() => (login = null));
       if (!(await login)) throw error;
@@ -135,14 +135,3 @@ export async function editKeys(method, route, parameters) {
 
 /** @type {(node: string, id: string) => Promise<unknown>} */
 export const disconnect = (node, id) => request("api/client", { node, id }, { method: "DELETE" });
-
-/**
- * Shows or hides the banner that marks the page as out of date.
- * @type {(error: Error | null) => void}
- */
-export function setOffline(error) {
-  const banner = byId("offline");
-  const text = error ? `${error.message} What you see may be out of date. Retrying…` : "";
-  if (banner.textContent !== text) banner.textContent = text;
-  banner.hidden = !error;
-}

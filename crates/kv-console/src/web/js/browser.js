@@ -4,7 +4,7 @@ import { display, fromText } from "./bytes.js";
 import { fill, h } from "./dom.js";
 import { changesPage, folderPage, spacePage } from "./folder.js";
 import { keyPage } from "./key.js";
-import { navigate } from "./routes.js";
+import { href, navigate } from "./routes.js";
 import { searchPage } from "./search.js";
 import { keyTree } from "./tree.js";
 import { icon } from "./widgets.js";
@@ -33,7 +33,10 @@ export function keyBrowser(signal) {
   });
   function onsubmit(event) {
     event.preventDefault();
-    navigate(input.value ? "search" : "keys", fromText(input.value));
+    const [name, argument] = [input.value ? "search" : "keys", fromText(input.value)];
+    // The browser reports no navigation to the URL that it is at.
+    if (location.hash === href(name, argument)) show({ name, argument });
+    else navigate(name, argument);
   }
   const search = h("form.search", { role: "search", onsubmit }, icon("search"), input, h("kbd", "/"));
   const content = h("div.content");

@@ -2,8 +2,9 @@
 
 import { fromText } from "./bytes.js";
 import { chart } from "./chart.js";
-import { h, morph } from "./dom.js";
+import { h } from "./dom.js";
 import { capitalize, duration, millis, number, size } from "./format.js";
+import { showPolled } from "./polled.js";
 import { href } from "./routes.js";
 import { session } from "./session.js";
 import { onStatus, problems, tolerance } from "./status.js";
@@ -17,27 +18,29 @@ const CONSUMERS_MAX = 5;
 /** @type {Page} */
 export function clusterPage(signal) {
   const page = h("div.page", h("p.loading", "Loading…"));
-  onStatus(signal, (cluster, samples) => {
-    const leader = cluster.leader ? `Node ${cluster.leader} is the leader.` : "There is no leader.";
-    // With a node down, the banner says it.
-    const spare = cluster.nodes.every((node) => node.is_up) && !cluster.problem && tolerance(cluster);
-    const title = h("h1", "Cluster ", h("span.mono.quiet", cluster.id.slice(0, 8)));
-    morph(
-      page,
-      h("header.heading", h("div", title, h("p.quiet", leader, " ", spare))),
-      h("div.problems", problems(cluster).map(({ tone, title, text }) => notice(tone, h("strong", title), " ", text))),
-      h("dl.tiles", tiles(cluster, samples)),
-      h("h2", "Nodes"),
-      h("ul.nodes", cluster.nodes.map((node) => nodeCard(node, cluster))),
-      h("h2", "Latency"),
-      latency(cluster),
-      load(cluster, "users", "User"),
-      load(cluster, "prefixes", "Key prefix"),
-      h("h2", "Slow requests"),
-      slowRequests(cluster),
-    );
-  });
+  onStatus(signal, (state, samples) => showPolled(page, state, (cluster) => overview(cluster, samples)));
   return page;
+}
+
+/** @type {(cluster: Api.Cluster, samples: Sample[]) => Child} */
+function overview(cluster, samples) {
+  const leader = cluster.leader ? `Node ${cluster.leader} is the leader.` : "There is no leader.";
+  // With a node down, the banner says it.
+  const spare = cluster.nodes.every((node) => node.is_up) && !cluster.problem && tolerance(cluster);
+  const title = h("h1", "Cluster ", h("span.mono.quiet", cluster.id.slice(0, 8)));
+  return [
+    h("header.heading", h("div", title, h("p.quiet.verdict", leader, " ", spare))),
+    h("div.problems", problems(cluster).map(({ tone, title, text }) => notice(tone, h("strong", title), " ", text))),
+    h("dl.tiles", tiles(cluster, samples)),
+    h("h2", "Nodes"),
+    h("ul.nodes", cluster.nodes.map((node) => nodeCard(node, cluster))),
+    h("h2", "Latency"),
+    latency(cluster),
+    load(cluster, "users", "User"),
+    load(cluster, "prefixes", "Key prefix"),
+    h("h2", "Slow requests"),
+    slowRequests(cluster),
+  ];
 }
 
 /** @type {(cluster: Api.Cluster, samples: Sample[]) => Child} */
@@ -71,7 +74,7 @@ function nodeCard({ id, address, is_up, is_voter, view, error, restart, problem,
     h("header", h("h3", `Node ${id}`), badge(tone, role + tenure + (is_voter || role === "learner" ? "" : ", no vote"))),
     h("p.quiet", h("span.mono", address), view && ` · ${view.release}`),
     view ? nodeFacts(view, cluster, problem !== null, certificate_expires) : h(is_up ? "p.reason.quiet" : "p.reason.bad", is_up ? `No details: ${error}` : capitalize(error)),
-    is_up ? h("footer", verdict, h("p.quiet", capitalize(restart.reason))) : h("footer", h("strong.bad", "Start this node")),
+    is_up ? h("footer.verdict", verdict, h("p.quiet", capitalize(restart.reason))) : h("footer", h("strong.bad", "Start this node")),
   );
 }
 

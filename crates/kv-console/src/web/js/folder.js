@@ -6,7 +6,6 @@ import { createKey } from "./editor.js";
 import { deleteFolder, exportFolder, revertFolder, undoChanges } from "./folder_actions.js";
 import { number, plural, size } from "./format.js";
 import { historyEnd } from "./history.js";
-import { onChanges, throttled } from "./live.js";
 import { pager } from "./pager.js";
 import { foldersOf, href } from "./routes.js";
 import { session } from "./session.js";
@@ -29,17 +28,19 @@ export function folderPage(signal, prefix) {
   ];
   const columns = ["Key.name", "Value.preview.mono.wide", "Size.number", "Revision.number.wide"];
   const pages = pager(signal, {
+    list,
+    isAffected: ({ key }) => key.startsWith(prefix),
     async load(from) {
       const { keys, next } = await get("keys", { prefix, from }, signal);
       return { items: keys, next: next && atob(next) };
     },
     show(keys) {
       const empty = () => emptyState("folder", prefix ? "No keys with this prefix" : "No keys yet", "Deleted keys are listed under Changes.");
-      list.className = keys.some(({ key }) => atob(key).length - prefix.length > SHORT_NAME_BYTES) ? "long-keys" : "";
+      list.classList.toggle("long-keys", keys.some(({ key }) => atob(key).length - prefix.length > SHORT_NAME_BYTES));
       morph(list, keys.length ? table(columns, keys.map(row)) : empty());
     },
   });
-  return frame("keys", prefix, current(signal, prefix, pages, list));
+  return frame("keys", prefix, pages.element);
 }
 
 /** @type {Page} */
@@ -73,6 +74,8 @@ export function changesPage(signal, prefix) {
     ],
   ];
   const pages = pager(signal, {
+    list,
+    isAffected: ({ key }) => key.startsWith(prefix),
     async load(from) {
       // The field has whole seconds, and the changes within the chosen one belong to the result.
       const unix_ms = time.value ? Math.max(0, new Date(time.value).getTime() + 999) : null;
@@ -87,7 +90,7 @@ export function changesPage(signal, prefix) {
     requests: 4,
     isInUse: () => list.querySelector("details[open]") !== null,
   });
-  return frame("changes", prefix, current(signal, prefix, pages, list), h("label.until", "Up to", time));
+  return frame("changes", prefix, pages.element, h("label.until", "Up to", time));
 }
 
 /** @type {Page} */
@@ -95,13 +98,6 @@ export const spacePage = (signal, prefix) => frame("space", prefix, spaceTable(s
 
 /** Links to a key by its path below the folder of `prefix`. */
 const relativeLink = (prefix, key) => keyLink(key, key.slice(foldersOf(prefix).at(-1)?.length) || key);
-
-/** Keeps a list current, and returns it with its footer. */
-function current(signal, prefix, pages, list) {
-  const refresh = throttled(signal, pages.refresh);
-  onChanges(signal, (someChange) => someChange(({ key }) => key.startsWith(prefix)) && refresh());
-  return [list, pages.footer];
-}
 
 /** Adds the heading and the tabs. */
 function frame(shown, prefix, content, controls) {

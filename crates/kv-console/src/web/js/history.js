@@ -4,7 +4,6 @@ import { get } from "./api.js";
 import { diffView } from "./diff_view.js";
 import { fill, h } from "./dom.js";
 import { number, size } from "./format.js";
-import { onChanges, throttled } from "./live.js";
 import { pager } from "./pager.js";
 import { revertKey } from "./revert.js";
 import { button, icon, kindBadge, stampText } from "./widgets.js";
@@ -60,6 +59,8 @@ export function keyHistory(signal, key, mayWrite) {
   }
 
   const pages = pager(signal, {
+    list: h("div", list, end),
+    isAffected: (change) => change.key === key,
     async load(from) {
       const page = await get("history", { key, from }, signal);
       return { ...page, items: page.revisions };
@@ -84,10 +85,8 @@ export function keyHistory(signal, key, mayWrite) {
     // On a busy key, the entry that the user is reading would scroll away.
     isInUse: () => list.querySelector("details + details[open]") !== null,
   });
-  const refresh = throttled(signal, pages.refresh);
-  onChanges(signal, (someChange) => someChange((change) => change.key === key) && refresh());
 
-  return h("section", h("h2", { tabindex: -1, "data-shortcut": "h" }, "History"), list, end, pages.footer);
+  return h("section", h("h2", { tabindex: -1, "data-shortcut": "h" }, "History"), pages.element);
 }
 
 /**

@@ -16,6 +16,7 @@ import { button, emptyState, facts, leaseLink, notice, pathHeading, stampText } 
 export function keyPage(signal, key) {
   const [problem, summary, history] = [h("div"), h("div", h("p.loading", "Loading…")), h("div")];
   const value = valueView(key);
+  const details = h("div", summary, value.element);
   /** Undefined until the key is loaded, and null if it does not exist. */
   let item;
 
@@ -55,8 +56,10 @@ export function keyPage(signal, key) {
     try {
       show(await getKey(key, null, signal));
       fill(problem);
+      details.classList.remove("outdated");
     } catch (error) {
       fill(problem, notice("bad", error.message));
+      details.classList.add("outdated");
       if (item === undefined) fill(summary);
     }
   });
@@ -65,5 +68,5 @@ export function keyPage(signal, key) {
 
   const copyLink = button("Copy link", () => copy(location.href, "the link"), { symbol: "link" });
   const heading = h("header.heading", pathHeading(key), h("div.actions", copyLink, Object.values(controls)));
-  return h("div.page", heading, problem, summary, value.element, history);
+  return h("div.page", heading, problem, details, history);
 }

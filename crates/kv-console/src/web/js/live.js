@@ -1,9 +1,13 @@
 // Keeps the page current. One long poll reports the changed keys, and each view reloads what it shows of them.
 
-import { get, onUnavailable, setOffline } from "./api.js";
+import { get, onUnavailable } from "./api.js";
+import { onContactLost, setOffline } from "./contact.js";
 
 const POLL_PAUSE_MS = 200;
 const RETRY_PAUSE_MS = 2000;
+const HEARTBEAT_PAUSE_MS = 1000;
+/** After waiting this long for a response, the page stops relying on the previous one. */
+const LATE_MS = 4000;
 
 const listeners = new Set();
 
@@ -22,10 +26,9 @@ async function visible() {
  */
 export async function followChanges(after) {
   // A watch needs no quorum, so it does not notice when one returns. Views that failed to load must try again.
-  let retry;
+  let retry = null;
   onUnavailable(() => {
-    clearTimeout(retry);
-    retry = setTimeout(() => visible().then(() => announce()), RETRY_PAUSE_MS);
+    retry ??= sleep(RETRY_PAUSE_MS).then(visible).then(() => ((retry = null), announce()));
   });
   for (let failures = 0; ; await sleep(failures > 1 ? RETRY_PAUSE_MS : POLL_PAUSE_MS)) {
     await visible();
@@ -35,12 +38,33 @@ export async function followChanges(after) {
       /** @type {{ revision: number, changes?: Api.Change[] | null }} */
       const { revision, changes } = await (isBack ? get("session") : get("watch", { after }));
       announce(changes?.map(({ key, kind }) => ({ key: atob(key), kind })));
-      setOffline(null);
+      setOffline("watch", null);
       [after, failures] = [revision, 0];
     } catch (error) {
       // A single failure is normal: the node limits the lifetime of a connection.
-      if (++failures > 1) setOffline(error);
+      if (++failures > 1) setOffline("watch", error);
     }
+  }
+}
+
+/**
+ * Requests the session every second, and passes it to `listener`. A long poll cannot tell a frozen node from an idle one.
+ * @type {(listener: (session: Api.Session) => void) => Promise<never>}
+ */
+export async function followHeartbeat(listener) {
+  for (let hasFailed = false; ; await sleep(HEARTBEAT_PAUSE_MS)) {
+    await visible();
+    const late = setTimeout(() => setOffline("heartbeat", new Error("This node does not respond.")), LATE_MS);
+    try {
+      listener(await get("session"));
+      setOffline("heartbeat", null);
+      if (hasFailed) announce();
+      hasFailed = false;
+    } catch (error) {
+      setOffline("heartbeat", error);
+      hasFailed = true;
+    }
+    clearTimeout(late);
   }
 }
 
@@ -87,14 +111,21 @@ export function throttled(signal, task, restFactor = 4) {
 }
 
 /**
- * Runs `task` now, and then about once a second while the tab is visible.
- * @type {(signal: AbortSignal | null, task: () => Promise<void>) => Promise<void>}
+ * Runs `load` now, and then about once a second while the tab is visible. `update` gets each result, and also learns when the
+ * latest one can no longer be relied on.
+ * @type {<Data>(signal: AbortSignal | null, load: () => Promise<Data>, update: (state: Polled<Data>) => void) => Promise<void>}
  */
-export async function poll(signal, task) {
+export async function poll(signal, load, update) {
+  let hasData = false;
+  const report = (state) => ((hasData = "data" in state), update(state));
+  const expire = () => hasData && report({ isOutdated: true });
+  onContactLost(signal, (error) => report({ error }));
   while (!signal?.aborted) {
-    const start = performance.now();
-    await task();
+    const [start, late] = [performance.now(), setTimeout(expire, LATE_MS)];
+    report(await load().then((data) => ({ data }), (error) => ({ error })));
+    clearTimeout(late);
     await sleep(Math.max(1000, Math.min(performance.now() - start, 2000) * 2));
+    if (document.hidden) expire();
     await visible();
   }
 }

@@ -10,6 +10,16 @@ import { notice } from "./widgets.js";
  */
 export function polled(signal, heading, render) {
   const content = h("div", h("p.loading", "Loading…"));
-  poll(signal, async () => morph(content, await render().catch((error) => notice("bad", error.message))));
+  poll(signal, render, (state) => showPolled(content, state, (children) => children));
   return h("div.page", h("header.heading", heading), content);
+}
+
+/**
+ * Shows the state of a poll. An error replaces the data, and outdated data is dimmed and loses its verdicts.
+ * @type {<Data>(element: HTMLElement, state: Polled<Data>, render: (data: Data) => Child) => void}
+ */
+export function showPolled(element, { data, error, isOutdated = false }, render) {
+  element.classList.toggle("outdated", isOutdated);
+  if (error) morph(element, notice("bad", h("strong", "The current state is unknown."), " ", error.message));
+  else if (!isOutdated) morph(element, render(data));
 }

@@ -2,21 +2,25 @@
 
 import { get } from "./api.js";
 import { fill, h } from "./dom.js";
-import { number, plural, size } from "./format.js";
+import { localTime, number, plural, size } from "./format.js";
+import { pager } from "./pager.js";
 import { href } from "./routes.js";
-import { bytesText, keyLink, meter, notice, table } from "./widgets.js";
+import { bytesText, keyLink, meter, table } from "./widgets.js";
 
 /**
- * Measures once, since that reads the index of every key.
+ * Measures again only on request, since that reads the index of every key.
  * @type {Page}
  */
 export function spaceTable(signal, prefix) {
-  const element = h("div", h("p.loading", "Measuring…"));
-  get("space", { prefix }, signal).then(
-    (space) => fill(element, render(prefix, space)),
-    (error) => fill(element, notice("bad", error.message)),
-  );
-  return element;
+  const list = h("div");
+  const pages = pager(signal, {
+    list,
+    isAffected: ({ key }) => key.startsWith(prefix),
+    load: async () => ({ items: [await get("space", { prefix }, signal)], next: null }),
+    show: ([space]) => fill(list, render(prefix, space), h("p.end", `Measured at ${localTime(Date.now())}.`)),
+    isInUse: () => true,
+  });
+  return pages.element;
 }
 
 /** @type {(prefix: Bytes, space: Api.Routes["space"]) => Child} */

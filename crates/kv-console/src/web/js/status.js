@@ -1,6 +1,6 @@
 // Polls the state of the cluster for the top bar and the cluster page, and decides which problems to report.
 
-import { getCluster, setOffline } from "./api.js";
+import { getCluster } from "./api.js";
 import { byId, h, morph } from "./dom.js";
 import { capitalize, duration, nodeList } from "./format.js";
 import { poll } from "./live.js";
@@ -19,39 +19,40 @@ const DETAILED_MS = 300_000;
  */
 let [polls, samples] = [[], []];
 const listeners = new Set();
-let latest = null;
+/** @type {Polled<Api.Cluster>} */
+let latest = { isOutdated: true };
+let clusterId = "";
 
 /**
- * Calls `listener` with the cluster and the samples, now and after each poll.
- * @type {(signal: AbortSignal, listener: (cluster: Api.Cluster, samples: Sample[]) => void) => void}
+ * Calls `listener` with the state of the cluster and the samples, now and whenever they change.
+ * @type {(signal: AbortSignal, listener: (state: Polled<Api.Cluster>, samples: Sample[]) => void) => void}
  */
 export function onStatus(signal, listener) {
   listeners.add(listener);
   signal.addEventListener("abort", () => listeners.delete(listener));
-  if (latest) listener(latest, samples);
+  listener(latest, samples);
 }
 
 /** @type {() => void} */
 export function followStatus() {
-  poll(null, async () => {
-    try {
-      latest = await getCluster();
-    } catch (error) {
-      showSummary("bad", "Unknown");
-      return setOffline(error);
+  poll(null, getCluster, (state) => {
+    const { data: cluster, error } = (latest = state);
+    if (cluster) {
+      clusterId = cluster.id;
+      record(cluster.nodes.flatMap((node) => node.view?.figures ?? []));
+      const up = cluster.nodes.filter((node) => node.is_up).length;
+      const tone = problems(cluster)[0]?.tone ?? "good";
+      showSummary(tone, capitalize(cluster.problem?.split(":")[0] ?? `${up} of ${cluster.nodes.length} nodes up`));
+    } else {
+      showSummary(error ? "bad" : "neutral", "Unknown");
     }
-    setOffline(null);
-    record(latest.nodes.flatMap((node) => node.view?.figures ?? []));
-    const up = latest.nodes.filter((node) => node.is_up).length;
-    const tone = problems(latest)[0]?.tone ?? "good";
-    showSummary(tone, capitalize(latest.problem?.split(":")[0] ?? `${up} of ${latest.nodes.length} nodes up`));
     for (const listener of listeners) listener(latest, samples);
   });
 }
 
 function showSummary(tone, text) {
   morph(byId("status"), h(`a.pill.${tone}`, { href: href("cluster") }, text));
-  document.title = `${tone === "bad" ? "✗" : "✓"} kv-server ${latest?.id.slice(0, 8) ?? ""}`;
+  document.title = `${{ good: "✓ ", warn: "! ", bad: "✗ " }[tone] ?? ""}kv-server ${clusterId.slice(0, 8)}`;
 }
 
 /** @type {(nodes: Api.Rates[]) => void} */

@@ -71,8 +71,9 @@ export function keyTree(signal) {
         uncounted.delete(path);
         render();
       } catch {
-        // The row keeps its lower bound, and the next change tries again.
-        return;
+        // The rows fall back to their lower bounds, and the next change tries again.
+        for (const rest of batch.slice(batch.indexOf(path))) counts.set(rest, null);
+        return render();
       }
     }
   }
