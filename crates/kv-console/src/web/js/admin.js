@@ -5,19 +5,16 @@ import { fromText } from "./bytes.js";
 import { h } from "./dom.js";
 import { duration, localTime, number, plural, size } from "./format.js";
 import { polled } from "./polled.js";
+import { backupProblem } from "./status.js";
 import { badge, bytesText, emptyState, facts, table } from "./widgets.js";
-
-/** A continuous backup that is further behind has stopped, or cannot keep up. */
-const LAG_MAX_S = 60;
 
 /** @type {(text: string) => HTMLElement} */
 const name = (text) => h("span.mono", bytesText(fromText(text)));
 
 /** @type {(backup: Api.Backup) => Child} */
-function state({ mode, failure, has_lost_hold, lag_s }) {
-  if (failure) return [badge("bad", "failing"), " ", bytesText(fromText(failure))];
-  if (has_lost_hold) return [badge("bad", "behind"), " The history that it needs is gone, so it will have a gap."];
-  return mode === "continuous" && lag_s > LAG_MAX_S ? badge("warn", "stalled") : badge("good", "ok");
+function state(backup) {
+  const problem = backupProblem(backup);
+  return problem ? [badge(problem.tone, problem.state), " ", bytesText(fromText(problem.reason))] : badge("good", "ok");
 }
 
 /** @type {Page} */

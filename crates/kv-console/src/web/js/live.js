@@ -111,11 +111,11 @@ export function throttled(signal, task, restFactor = 4) {
 }
 
 /**
- * Runs `load` now, and then about once a second while the tab is visible. `update` gets each result, and also learns when the
+ * Runs `load` now, and then after each pause while the tab is visible. `update` gets each result, and also learns when the
  * latest one can no longer be relied on.
- * @type {<Data>(signal: AbortSignal | null, load: () => Promise<Data>, update: (state: Polled<Data>) => void) => Promise<void>}
+ * @type {<Data>(signal: AbortSignal | null, load: () => Promise<Data>, update: (state: Polled<Data>) => void, pauseMs?: number) => Promise<void>}
  */
-export async function poll(signal, load, update) {
+export async function poll(signal, load, update, pauseMs = 1000) {
   let hasData = false;
   const report = (state) => ((hasData = "data" in state), update(state));
   const expire = () => hasData && report({ isOutdated: true });
@@ -124,7 +124,7 @@ export async function poll(signal, load, update) {
     const [start, late] = [performance.now(), setTimeout(expire, LATE_MS)];
     report(await load().then((data) => ({ data }), (error) => ({ error })));
     clearTimeout(late);
-    await sleep(Math.max(1000, Math.min(performance.now() - start, 2000) * 2));
+    await sleep(Math.max(pauseMs, Math.min(performance.now() - start, 2000) * 2));
     if (document.hidden) expire();
     await visible();
   }

@@ -1,6 +1,6 @@
 // Polls the state of the cluster for the top bar and the cluster page, and decides which problems to report.
 
-import { getCluster } from "./api.js";
+import { get, getCluster } from "./api.js";
 import { byId, h, morph } from "./dom.js";
 import { capitalize, duration, nodeList } from "./format.js";
 import { poll } from "./live.js";
@@ -12,6 +12,10 @@ import { href } from "./routes.js";
 const [CHARTED_MS, PERIOD_MS] = [3_600_000, 30_000];
 /** The time that the page's own samples cover, one for each poll. */
 const DETAILED_MS = 300_000;
+/** A continuous backup that is further behind has stopped, or cannot keep up. */
+const BACKUP_LAG_MAX_S = 60;
+/** Reading the backups needs a quorum, and counts as a request of the user. */
+const BACKUPS_PAUSE_MS = 5000;
 
 /**
  * The load of the cluster at the latest polls, and in the last hour. Both are oldest first.
@@ -22,6 +26,8 @@ const listeners = new Set();
 /** @type {Polled<Api.Cluster>} */
 let latest = { isOutdated: true };
 let clusterId = "";
+/** @type {Polled<Api.Routes["backups"]>} */
+let backups = {};
 
 /**
  * Calls `listener` with the state of the cluster and the samples, now and whenever they change.
@@ -35,6 +41,8 @@ export function onStatus(signal, listener) {
 
 /** @type {() => void} */
 export function followStatus() {
+  // A known problem stays until a newer response has arrived.
+  poll(null, () => get("backups"), (state) => state.isOutdated || (backups = state), BACKUPS_PAUSE_MS);
   poll(null, getCluster, (state) => {
     const { data: cluster, error } = (latest = state);
     if (cluster) {
@@ -108,7 +116,22 @@ export function problems(cluster) {
   for (const [text, { ids, seconds }] of alarms) {
     found.push({ tone: "warn", title: `${capitalize(nodeList(ids))}${seconds ? `, for ${duration(seconds)}` : ""}:`, text });
   }
+  for (const backup of backups.data?.backups ?? []) {
+    const problem = backupProblem(backup);
+    if (problem) found.push({ tone: "warn", title: `The backup ${backup.name} is ${problem.state}:`, text: problem.reason });
+  }
+  if (backups.error && !cluster.problem) {
+    found.push({ tone: "warn", title: "The state of the backups is unknown:", text: backups.error.message });
+  }
   return found;
+}
+
+/** @type {(backup: Api.Backup) => { tone: Tone, state: string, reason: string } | null} */
+export function backupProblem({ mode, failure, has_lost_hold, lag_s }) {
+  if (failure) return { tone: "bad", state: "failing", reason: failure };
+  if (has_lost_hold) return { tone: "bad", state: "behind", reason: "The history that it needs is gone, so it will have a gap." };
+  if (mode !== "continuous" || lag_s <= BACKUP_LAG_MAX_S) return null;
+  return { tone: "warn", state: "stalled", reason: `It is ${duration(lag_s)} behind. See the messages of kvctl backup run.` };
 }
 
 /**
