@@ -26,6 +26,11 @@ impl<'a> Query<'a> {
             .ok_or_else(|| invalid(name, "has a % that is not followed by two hexadecimal digits"))
     }
 
+    /// Returns whether a parameter is `yes`.
+    pub(super) fn flag(self, name: &str) -> bool {
+        self.raw(name) == Some("yes")
+    }
+
     pub(super) fn number(self, name: &str) -> Result<Option<u64>, Fault> {
         let parse = |text: &str| text.parse().map_err(|_invalid| invalid(name, "is not a number"));
         self.raw(name).map(parse).transpose()

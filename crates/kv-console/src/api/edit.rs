@@ -2,7 +2,7 @@
 //! `DELETE` of `/api/client` closes a connection, and passes the same guards.
 //!
 //! Every edit is a compare-and-swap: `revision` is the revision that the visitor has seen, or 0 for a key that did not exist. If a
-//! key has changed since, the status is 409.
+//! key has changed since, or nothing is left to delete, the status is 409.
 
 use hyper::{Method, Request, StatusCode, body::Body as _};
 use kv_net::IncomingBody;
@@ -47,7 +47,10 @@ pub(super) async fn handle(
     let operation = match head.uri.path() {
         "/api/client" => return operations::disconnect(&store, query).await,
         "/api/keys" => WriteOperation::Transaction(folder::deletion(query)?),
-        "/api/undo" => WriteOperation::Transaction(undo::transaction(&mut store, query).await?),
+        "/api/undo" => match undo::transaction(&mut store, query).await? {
+            Some(transaction) => WriteOperation::Transaction(transaction),
+            None => return Ok(conflict()),
+        },
         _ => {
             let value = (head.method == Method::PUT).then_some(body);
             write_of_key(&store, query, value, &mut memory).await?
@@ -58,14 +61,21 @@ pub(super) async fn handle(
     #[expect(clippy::wildcard_enum_match_arm, reason = "these writes have no other responses")]
     let written = match response {
         Response::Written { revision, .. } | Response::Deleted { revision, .. } => Some(revision),
-        Response::Transaction { revision, result } => result.succeeded.then_some(revision),
+        Response::Transaction { revision, result } => {
+            let is_void = matches!(*result.results, [Response::Deleted { count: 0, .. }]);
+            (result.succeeded && !is_void).then_some(revision)
+        }
         Response::Refused { .. } => None,
         _ => return Err(unexpected_response()),
     };
     Ok(match written {
         Some(revision) => reply(StatusCode::OK, JSON, json!({ "revision": revision }).to_string()),
-        None => reply(StatusCode::CONFLICT, TEXT, "a key has changed since it was read\n"),
+        None => conflict(),
     })
+}
+
+fn conflict() -> HttpResponse {
+    reply(StatusCode::CONFLICT, TEXT, "a key has changed since it was read\n")
 }
 
 /// Returns the put of the value in `body`, or without one, the delete of the key.

@@ -18,6 +18,9 @@ const LISTED_MAX: usize = 100;
 const MEASURED_MAX: usize = 10_000;
 /// The number of keys in a page of an export.
 const EXPORTED_MAX: usize = 1_000;
+/// The keys with a lease are counted in at most this many reads of this many keys.
+const LEASED_READS: usize = 10;
+const LEASED_KEYS_PER_READ: usize = 5_000;
 
 /// Returns the space of the largest folders directly below `prefix`.
 pub(super) async fn space(store: &Store<'_>, query: Query<'_>) -> Result<Value, Fault> {
@@ -58,6 +61,17 @@ pub(super) async fn export(store: &mut Store<'_>, query: Query<'_>) -> Result<Va
     let lines: String = page.iter().flatten().map(|item| format!("{}\n", exported(item))).collect();
     let next = cursor.position().and_then(|key| key.strip_prefix(&*prefix)).map(base64);
     Ok(json!({ "lines": lines, "next": next }))
+}
+
+/// Counts the keys with `prefix` that had a lease at `revision`. An import skips them.
+pub(super) async fn leased(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, Fault> {
+    store.pinned = Some(query.required_number("revision")?);
+    let (mut cursor, mut count) = (Cursor::new(store, &query.bytes("prefix")?, b"")?, 0);
+    for _ in 0..LEASED_READS {
+        let page = cursor.next_page(store, LEASED_KEYS_PER_READ, Projection::KeysOnly).await?;
+        count += page.iter().flatten().filter(|item| item.lease != 0).count();
+    }
+    Ok(json!({ "count": count, "is_capped": cursor.position().is_some() }))
 }
 
 fn exported(item: &KeyValue) -> Value {

@@ -39,12 +39,16 @@ pub(super) async fn list(store: &Store<'_>, query: Query<'_>) -> Result<Value, F
 /// Returns the lease `id`.
 pub(super) async fn get(store: &Store<'_>, query: Query<'_>) -> Result<Value, Fault> {
     let lease = query.required_number("id")?;
+    let found = find(store, lease).await?;
+    describe(store, found.as_slice(), KEYS_MAX).await?.pop().ok_or(Fault::LeaseNotFound { lease })
+}
+
+/// Returns a lease, unless it has ended.
+pub(super) async fn find(store: &Store<'_>, lease: u64) -> Result<Option<LeaseStatus>, Fault> {
     // Below level 4, the leader may be too old to look up one lease.
     let is_current = store.service.view().applied().level >= Level::FOUR;
     let request = if is_current { AdminRequest::Lease { lease } } else { AdminRequest::Leases };
-    let mut found = leases(store, request).await?;
-    found.retain(|it| it.lease == lease);
-    describe(store, &found, KEYS_MAX).await?.pop().ok_or(Fault::LeaseNotFound { lease })
+    Ok(leases(store, request).await?.into_iter().find(|it| it.lease == lease))
 }
 
 async fn leases(store: &Store<'_>, request: AdminRequest) -> Result<Vec<LeaseStatus>, Fault> {

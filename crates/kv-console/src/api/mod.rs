@@ -13,6 +13,7 @@ mod keys;
 mod leases;
 mod live;
 mod operations;
+mod splits;
 mod store;
 mod undo;
 mod upload;
@@ -21,7 +22,7 @@ mod yaml;
 use std::sync::Arc;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
-use hyper::{Method, Request, StatusCode};
+use hyper::{Method, Request, StatusCode, header::HeaderValue};
 use kv_kubernetes::Object;
 use kv_net::IncomingBody;
 use kv_service::{Charge, RequestContext, Service};
@@ -41,9 +42,9 @@ use crate::{
 pub(super) const ROOT: &str = "/api/";
 
 /// The routes that serve this node's own copy while it has no leader.
-const STALE_ROUTES: [&str; 11] = [
+const STALE_ROUTES: [&str; 12] = [
     "session", "tree", "count", "keys", "search", "key", "diff", "history", "changes", "space",
-    "export",
+    "export", "leased",
 ];
 
 /// Returns whether a request is for one of the routes that take another method than `GET`.
@@ -79,6 +80,10 @@ pub(super) async fn handle(
         if let Some(status) = specific_status(&error) {
             *response.status_mut() = status;
         }
+        // The status alone does not tell: a proxy that has lost the response also sends a 503.
+        if !may_have_effect(&error) {
+            response.headers_mut().insert("kv-effect", HeaderValue::from_static("none"));
+        }
         response
     })
 }
@@ -110,6 +115,7 @@ async fn read(mut store: Store<'_>, request: Request<IncomingBody>) -> Result<Ht
         "undo" => undo::preview(store, query).await?,
         "space" => folder::space(store, query).await?,
         "export" => folder::export(store, query).await?,
+        "leased" => folder::leased(store, query).await?,
         "backups" => admin::backups(store).await?,
         "access" => admin::access(store).await?,
         "limits" => operations::limits(store).await?,
@@ -159,6 +165,17 @@ const fn specific_status(error: &Fault) -> Option<StatusCode> {
         }
         _ => None,
     }
+}
+
+/// Returns whether a write may have been executed in spite of its error.
+const fn may_have_effect(error: &Fault) -> bool {
+    matches!(
+        error,
+        Fault::OutcomeUnknown { .. }
+            | Fault::ResponseLost { .. }
+            | Fault::SessionExpired { .. }
+            | Fault::Storage { .. }
+    )
 }
 
 fn base64(bytes: impl AsRef<[u8]>) -> String {

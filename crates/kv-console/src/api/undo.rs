@@ -1,18 +1,30 @@
-//! Undoes the changes to a prefix in the revisions from `after`, exclusive, to `upto`.
+//! Undoes the changes to a `key`, or to a `prefix`, in the revisions from `after`, exclusive, to `upto`.
 //!
 //! The preview and the edit both plan as of one revision, so the edit does what was shown. It is one transaction, which fails if
-//! one of its keys has changed since. `kvctl revert` handles what does not fit, and keys with leases.
+//! one of its keys has changed since. `kvctl revert` handles what does not fit.
+//!
+//! Each of these needs its own parameter:
+//!
+//! * `all`: an empty prefix.
+//! * `permanent`: restoring a value whose lease has ended.
+//! * `owned`: reverting a key that belongs to another lease now.
+//! * `partial`: undoing only a part of a transaction.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kv_types::{
-    Check, Compare, CompareKeys, Fault, KeyValue, Relation, Transaction, TransactionOperation,
+    Check, Compare, CompareKeys, Fault, KeyRange, KeyValue, Relation, Transaction,
+    TransactionOperation,
     revert::{self, Action, Verdict},
 };
 use serde_json::{Value, json};
 
-use super::{base64, store::Store};
+use super::{
+    base64, lease_id, leases,
+    splits::{self, Split},
+    store::Store,
+};
 use crate::query::Query;
 
 const KEYS_MAX: usize = 1_000;
@@ -20,14 +32,27 @@ const BYTES_MAX: usize = 4 << 20;
 /// The number of pages of changes that are read.
 const READS_MAX: usize = 64;
 
+/// The keys that have changed in a period, each with the revisions of its changes.
+type Changed = BTreeMap<Bytes, Vec<u64>>;
+
 /// The writes that undo a period.
 #[derive(Default)]
 struct Plan {
     steps: Vec<Step>,
     /// The number of keys that are skipped, because they changed again after the period.
     changed_later: usize,
-    /// The number of keys that are skipped, because they have or had a lease.
-    leased: usize,
+    /// The number of keys that are skipped, because they belong to a lock.
+    locks: usize,
+    /// The number of keys that are written only with `permanent`.
+    expired: usize,
+    /// The number of keys that are written only with `owned`.
+    owned: usize,
+    /// The keys that end up as they were before the period.
+    undone: BTreeSet<Bytes>,
+    /// The revisions that the steps take back, or `None` if there were too many changes to list them.
+    revisions: Option<BTreeSet<u64>>,
+    /// Whether each lease that was looked up has ended.
+    has_ended: BTreeMap<u64, bool>,
 }
 
 struct Step {
@@ -37,6 +62,8 @@ struct Step {
     seen: u64,
     /// The value to restore, or `None` to delete the key.
     value: Option<Bytes>,
+    /// The lease to attach the value to, or 0.
+    lease: u64,
 }
 
 /// Lists the writes. The period may instead start at `unix_ms`, and by default ends now.
@@ -47,54 +74,57 @@ pub(super) async fn preview(store: &mut Store<'_>, query: Query<'_>) -> Result<V
     };
     let revision = store.refresh().await?;
     let upto = query.number("upto")?.unwrap_or(revision);
-    let plan = Plan::new(store, &query.bytes("prefix")?, [after, upto], revision).await?;
-    let describe = |step: &Step| json!({ "key": base64(&step.key), "action": step.action.name() });
-    let steps = plan.steps.iter().map(describe);
+    let plan = Plan::new(store, query, [after, upto], revision).await?;
+    let steps = plan.steps.iter().map(|Step { key, action, lease, .. }| {
+        json!({ "key": base64(key), "action": action.name(), "lease": lease_id(*lease) })
+    });
     Ok(json!({
         "after": after,
         "upto": upto,
         "revision": revision,
         "steps": Value::from_iter(steps),
         "changed_later": plan.changed_later,
-        "leased": plan.leased,
+        "locks": plan.locks,
+        "expired": plan.expired,
+        "owned": plan.owned,
+        "split": plan.split(store).await?.as_ref().map(Split::describe),
     }))
 }
 
-/// Returns the transaction that the preview at `revision` has shown.
+/// Returns the transaction that the preview at `revision` has shown. Returns `None` if it does not have as many `steps`, because a
+/// lease has ended since.
 pub(super) async fn transaction(
     store: &mut Store<'_>,
     query: Query<'_>,
-) -> Result<Transaction, Fault> {
+) -> Result<Option<Transaction>, Fault> {
     let period = [query.required_number("after")?, query.required_number("upto")?];
-    let (prefix, revision) = (query.bytes("prefix")?, query.required_number("revision")?);
+    let revision = query.required_number("revision")?;
     store.refresh().await?;
-    let steps = Plan::new(store, &prefix, period, revision).await?.steps.into_iter();
-    let (when, then) = steps
-        .map(|Step { key, seen, value, .. }| {
-            let check = Check::ModRevision(Relation::Equal, seen);
-            let compare = Compare { keys: CompareKeys::One(key.clone()), check };
-            let write = match value {
-                Some(value) => {
-                    TransactionOperation::Put { key, value, lease: 0, return_previous: false }
-                }
-                None => TransactionOperation::Delete { key, return_previous: false },
-            };
-            (compare, write)
-        })
-        .unzip();
-    Ok(Transaction { when, then, otherwise: Vec::new() })
+    let plan = Plan::new(store, query, period, revision).await?;
+    if query.number("steps")?.is_some_and(|shown| shown != plan.steps.len() as u64) {
+        return Ok(None);
+    }
+    if plan.steps.is_empty() {
+        return Err(refusal("there is nothing to undo: choose other keys or revisions"));
+    }
+    if !query.flag("partial") && plan.split(store).await?.is_some() {
+        return Err(refusal("this may undo only a part of a transaction: pass `partial=yes`"));
+    }
+    let (when, then) = plan.steps.into_iter().map(Step::into_operation).unzip();
+    Ok(Some(Transaction { when, then, otherwise: Vec::new() }))
 }
 
 impl Plan {
     async fn new(
         store: &Store<'_>,
-        prefix: &Bytes,
+        query: Query<'_>,
         [after, upto]: [u64; 2],
         revision: u64,
     ) -> Result<Self, Fault> {
-        let (mut plan, mut bytes) = (Self::default(), 0);
+        let (changed, is_complete) = select(store, query, [after, upto.min(revision)]).await?;
+        let (mut plan, mut revisions, mut bytes) = (Self::default(), BTreeSet::new(), 0);
         let revision_of = |item: &Option<KeyValue>| item.as_ref().map_or(0, |it| it.mod_revision);
-        for key in changed_keys(store, prefix, after, upto.min(revision)).await? {
+        for (key, changes) in changed {
             let at = async |at| store.get(&key, Some(at)).await.map(|(item, _memory)| item);
             let now = at(revision).await?;
             if upto < revision && revision_of(&at(upto).await?) != revision_of(&now) {
@@ -102,50 +132,144 @@ impl Plan {
                 continue;
             }
             let then = at(after).await?;
-            let is_leased = now.iter().chain(&then).any(|it| it.lease != 0);
-            let action = match revert::plan(&key, now.as_ref(), then.as_ref(), |_lease| false) {
-                Verdict::Unchanged => continue,
-                Verdict::Write { action, .. } if !is_leased => action,
-                Verdict::Write { .. } | Verdict::Lock | Verdict::Expired | Verdict::Owned => {
-                    plan.leased += 1;
-                    continue;
-                }
+            let versions = [now.as_ref(), then.as_ref()];
+            let Some((action, lease)) = plan.decide(store, query, &key, versions).await? else {
+                continue;
             };
             let value = then.map(|it| it.value);
             bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-            if bytes > BYTES_MAX {
+            // A single value may be as large as the store allows.
+            if bytes > BYTES_MAX && !plan.steps.is_empty() {
                 return Err(too_large());
             }
-            plan.steps.push(Step { key, action, seen: revision_of(&now), value });
+            revisions.extend(changes);
+            plan.undone.insert(key.clone());
+            plan.steps.push(Step { key, action, seen: revision_of(&now), value, lease });
         }
+        plan.revisions = is_complete.then_some(revisions);
         Ok(plan)
+    }
+
+    /// Returns the write that reverts a key, with its lease, or records why there is none.
+    async fn decide(
+        &mut self,
+        store: &Store<'_>,
+        query: Query<'_>,
+        key: &Bytes,
+        [now, then]: [Option<&KeyValue>; 2],
+    ) -> Result<Option<(Action, u64)>, Fault> {
+        let current_lease = now.map_or(0, |it| it.lease);
+        // Looking a lease up is asynchronous, so it follows below.
+        Ok(match revert::plan(key, now, then, |_lease| false) {
+            Verdict::Write { action, lease }
+                if lease == 0
+                    || lease == current_lease
+                    || !self.has_ended(store, lease).await? =>
+            {
+                Some((action, lease))
+            }
+            Verdict::Write { .. } | Verdict::Expired
+                if now.map(|it| &it.value) != then.map(|it| &it.value) =>
+            {
+                self.expired += 1;
+                let action = if now.is_some() { Action::Update } else { Action::Create };
+                query.flag("permanent").then_some((action, 0))
+            }
+            Verdict::Write { .. } | Verdict::Expired | Verdict::Unchanged => {
+                self.undone.insert(key.clone());
+                None
+            }
+            Verdict::Owned => {
+                self.owned += 1;
+                let write = then.map_or((Action::Delete, 0), |_| (Action::Update, current_lease));
+                query.flag("owned").then_some(write)
+            }
+            Verdict::Lock => {
+                self.locks += 1;
+                None
+            }
+        })
+    }
+
+    async fn has_ended(&mut self, store: &Store<'_>, lease: u64) -> Result<bool, Fault> {
+        if let Some(has_ended) = self.has_ended.get(&lease) {
+            return Ok(*has_ended);
+        }
+        let has_ended = leases::find(store, lease).await?.is_none();
+        self.has_ended.insert(lease, has_ended);
+        Ok(has_ended)
+    }
+
+    async fn split(&self, store: &Store<'_>) -> Result<Option<Split>, Fault> {
+        match &self.revisions {
+            Some(revisions) => splits::find(store, revisions, &self.undone).await,
+            None => Ok((!self.steps.is_empty()).then_some(Split::Possible)),
+        }
     }
 }
 
-async fn changed_keys(
+impl Step {
+    fn into_operation(self) -> (Compare, TransactionOperation) {
+        let Self { key, seen, value, lease, .. } = self;
+        let check = Check::ModRevision(Relation::Equal, seen);
+        let compare = Compare { keys: CompareKeys::One(key.clone()), check };
+        let write = match value {
+            Some(value) => TransactionOperation::Put { key, value, lease, return_previous: false },
+            None => TransactionOperation::Delete { key, return_previous: false },
+        };
+        (compare, write)
+    }
+}
+
+/// Returns the selected keys, and whether all their changes are listed.
+async fn select(
     store: &Store<'_>,
-    prefix: &Bytes,
-    mut after: u64,
-    upto: u64,
-) -> Result<BTreeSet<Bytes>, Fault> {
-    let (ranges, mut keys) = (store.readable_in(prefix)?, BTreeSet::new());
+    query: Query<'_>,
+    period: [u64; 2],
+) -> Result<(Changed, bool), Fault> {
+    if query.raw("key").is_some() {
+        let key = query.bytes("key")?;
+        let (mut changed, is_complete) = changes(store, &[kv_types::only(&key)], period).await?;
+        changed.entry(key).or_default();
+        return Ok((changed, is_complete));
+    }
+    let prefix = query.bytes("prefix")?;
+    if prefix.is_empty() && !query.flag("all") {
+        return Err(refusal("the prefix is empty: to undo changes to all keys, pass `all=yes`"));
+    }
+    let (changed, is_complete) = changes(store, &store.readable_in(&prefix)?, period).await?;
+    if is_complete { Ok((changed, true)) } else { Err(too_large()) }
+}
+
+/// Returns the changes in a period, and whether those are all.
+async fn changes(
+    store: &Store<'_>,
+    ranges: &[KeyRange],
+    [mut after, upto]: [u64; 2],
+) -> Result<(Changed, bool), Fault> {
+    let mut changed = Changed::new();
     for _ in 0..READS_MAX {
-        if after >= upto || keys.len() > KEYS_MAX {
+        if after >= upto || changed.len() > KEYS_MAX {
             break;
         }
-        let (changes, complete_upto) = store.changes(&ranges, after).await?;
-        let in_period = changes.iter().filter(|change| change.revision <= upto);
-        // A copy, since a key may share its buffer with the values.
-        keys.extend(in_period.map(|change| Bytes::copy_from_slice(&change.key)));
+        let (changes, complete_upto) = store.changes(ranges, after).await?;
+        for change in changes.iter().filter(|change| change.revision <= upto) {
+            // A copy, since a key may share its buffer with the values.
+            changed.entry(Bytes::copy_from_slice(&change.key)).or_default().push(change.revision);
+        }
         after = complete_upto;
     }
-    if after < upto || keys.len() > KEYS_MAX { Err(too_large()) } else { Ok(keys) }
+    let is_complete = after >= upto && changed.len() <= KEYS_MAX;
+    Ok((changed, is_complete))
 }
 
 fn too_large() -> Fault {
-    let reason = format!(
+    refusal(&format!(
         "this is too much for the console, which undoes up to {KEYS_MAX} keys and {} MiB: use `kvctl revert`",
         BYTES_MAX >> 20
-    );
-    Fault::BadInput { reason }
+    ))
+}
+
+fn refusal(reason: &str) -> Fault {
+    Fault::BadInput { reason: reason.to_owned() }
 }

@@ -3,6 +3,7 @@
 import { backupsPage, usersPage } from "./js/admin.js";
 import { keyBrowser } from "./js/browser.js";
 import { clusterPage } from "./js/cluster.js";
+import { warn } from "./js/dialog.js";
 import { byId, h } from "./js/dom.js";
 import { leasePage, leasesPage, locksPage } from "./js/leases.js";
 import { followChanges, followHeartbeat } from "./js/live.js";
@@ -84,4 +85,6 @@ async function start() {
   show();
 }
 
+// No failure goes unnoticed, not even one that nothing handles.
+addEventListener("unhandledrejection", ({ reason }) => warn(reason?.message ?? String(reason)));
 start().catch((error) => byId("main").append(h("div.page", notice("bad", error.message))));

@@ -63,6 +63,7 @@ declare namespace Api {
     key: { item: Item | null; may_write: boolean };
     keys: { keys: ListedKey[]; next: Base64 | null };
     lease: Lease;
+    leased: Count;
     leases: { leases: Lease[]; total: number; next: string | null };
     limits: { limits: Limit[]; total: number };
     locks: { locks: { name: Base64; kind: string; count: number; clients: LockClient[] }[]; total: number };
@@ -70,7 +71,11 @@ declare namespace Api {
     session: Session;
     space: { folders: { prefix: Base64; sizes: Sizes }[]; largest_keys: { key: Base64; sizes: Sizes }[]; count: number; total: Sizes; quota: { used_bytes: number; limit_bytes: number } | null };
     tree: { entries: { name: Base64; folder?: Count }[]; next: Base64 | null };
-    undo: { after: number; upto: number; revision: number; steps: { key: Base64; action: string }[]; changed_later: number; leased: number };
+    undo: Record<"after" | "upto" | "revision" | "changed_later" | "locks" | "expired" | "owned", number> & {
+      steps: { key: Base64; action: string; lease: string | null }[];
+      /** It has no fields if the node could not check all changes. */
+      split: { revision?: number; key?: Base64 } | null;
+    };
     watch: { revision: number; changes: Change[] | null };
   }
 

@@ -5,15 +5,26 @@ import { byId } from "./dom.js";
 
 /** @typedef {Record<string, Bytes | number | null | undefined>} Query */
 
-/** An error response. `status` is 0 if the node could not be reached. */
+/** The node gives up after 10 s, so that its own error arrives first. */
+const TIMEOUT_S = 12;
+/** The routes that wait for a change, or that read a whole folder. */
+const LONG_TIMEOUTS_S = { "api/watch": 30, "api/undo": 25, "api/count": 60, "api/space": 120 };
+/** Uploads and downloads get more time, as over a slow link. */
+const SLOW_BYTES_PER_S = 64 << 10;
+
+/** An error response. `status` is 0 if there was none. */
 export class RequestError extends Error {
   /**
    * @param {number} status
    * @param {string} message
+   * @param {boolean} isRefusal Whether the request is known to have had no effect.
    */
-  constructor(status, message) {
+  constructor(status, message, isRefusal) {
     super(message);
     this.status = status;
+    this.isRefusal = isRefusal;
+    /** Whether it was an edit, which may have been made. */
+    this.mayHaveEffect = false;
   }
 }
 
@@ -38,18 +49,36 @@ export function onUnavailable(handler) {
 }
 
 /**
- * Sends a request once, and returns its JSON.
- * @type {(url: string, options?: RequestInit) => Promise<any>}
+ * Asks for credentials, unless that is in progress. Resolves to whether the visitor has logged in.
+ * @type {() => Promise<boolean>}
  */
-export async function send(url, options) {
-  let response, text;
-  try {
-    response = await fetch(url, options);
-    text = await response.text();
-  } catch (error) {
-    throw error.name === "AbortError" ? error : new RequestError(0, "This node does not respond.");
+export const requireLogin = () => (login ??= reauthenticate().finally(() => (login = null)));
+
+/**
+ * Sends a request once, and returns its JSON. It never waits without a limit.
+ * @type {(url: string, options?: RequestInit & { body?: string | Uint8Array<ArrayBuffer> }) => Promise<any>}
+ */
+export async function send(url, { signal, ...options } = {}) {
+  const timeout = new AbortController();
+  let response, text, timer;
+  function allowFor(bytes) {
+    const seconds = (LONG_TIMEOUTS_S[url.split("?")[0]] ?? TIMEOUT_S) + bytes / SLOW_BYTES_PER_S;
+    clearTimeout(timer);
+    timer = setTimeout(() => timeout.abort(), seconds * 1000);
   }
-  if (!response.ok) throw new RequestError(response.status, text.trim() || `status ${response.status}`);
+  try {
+    allowFor(options.body?.length ?? 0);
+    response = await fetch(url, { ...options, signal: signal ? AbortSignal.any([signal, timeout.signal]) : timeout.signal });
+    allowFor(Number(response.headers.get("content-length")));
+    text = await response.text();
+  } catch {
+    const message = signal?.aborted ? "You have stopped waiting for the node." : `This node does not respond${timeout.signal.aborted ? " in time" : ""}.`;
+    throw new RequestError(0, message, false);
+  } finally {
+    clearTimeout(timer);
+  }
+  const { ok, status, headers } = response;
+  if (!ok) throw new RequestError(status, text.trim() || `status ${status}`, status < 500 || headers.get("kv-effect") === "none");
   return JSON.parse(text, keepLargeIntegers);
 }
 
@@ -70,9 +99,19 @@ async function request(path, parameters, options) {
     } catch (error) {
       if (error.status === 503 || error.status === 429) reportUnavailable?.();
       if (error.status !== 401 || !reauthenticate) throw error;
-      login ??= reauthenticate().finally(() => (login = null));
-      if (!(await login)) throw error;
+      if (!(await requireLogin())) throw error;
     }
+  }
+}
+
+/** Sends a request that changes something, and resolves to null if that conflicts with another change. */
+async function edit(path, parameters, options) {
+  try {
+    return await request(path, parameters, options);
+  } catch (error) {
+    if (error.status === 409) return null;
+    error.mayHaveEffect = !error.isRefusal;
+    throw error;
   }
 }
 
@@ -80,7 +119,7 @@ async function request(path, parameters, options) {
 export const get = (route, parameters = {}, signal) => request(`api/${route}`, parameters, { signal });
 
 /** @type {() => Promise<Api.Cluster>} */
-export const getCluster = () => request("cluster.json", {}, { signal: AbortSignal.timeout(10_000) });
+export const getCluster = () => request("cluster.json", {}, {});
 
 /**
  * Reads a key, now or as of a revision. `item` is null if it does not exist.
@@ -92,46 +131,35 @@ export async function getKey(key, revision, signal) {
   return found;
 }
 
-/** @type {(key: Bytes, versions: Api.Versions, showsSecrets: boolean) => Promise<{ rows: Api.DiffRow[], has_secrets: boolean }>} */
-export function getDiff(key, { draft, ...revisions }, showsSecrets) {
+/** @type {(key: Bytes, versions: Api.Versions, showsSecrets: boolean, signal?: AbortSignal) => Promise<{ rows: Api.DiffRow[], has_secrets: boolean }>} */
+export function getDiff(key, { draft, ...revisions }, showsSecrets, signal) {
   const options = draft === undefined ? {} : { method: "POST", body: toArray(draft) };
-  return request("api/diff", { key, ...revisions, secrets: showsSecrets ? "shown" : null }, options);
+  return request("api/diff", { key, ...revisions, secrets: showsSecrets ? "shown" : null }, { ...options, signal });
 }
 
-/** @type {(key: Bytes, draft: Bytes) => Promise<{ line: number, reason: string } | null>} */
-export const findYamlError = async (key, draft) => (await request("api/yaml", { key }, { method: "POST", body: toArray(draft) })).error;
+/** @type {(key: Bytes, draft: Bytes, signal: AbortSignal) => Promise<{ line: number, reason: string } | null>} */
+export const findYamlError = async (key, draft, signal) =>
+  (await request("api/yaml", { key }, { method: "POST", body: toArray(draft), signal })).error;
 
 /**
- * Replaces the item `seen` (null: a missing key) with `value` (null: a deletion). Resolves to `{ isDone: true }`, or to
- * the `current` item if the key has changed.
- * @type {(key: Bytes, seen: Api.Item | null, value: Bytes | null) => Promise<{ isDone: boolean, current?: Api.Item | null }>}
+ * Replaces the item `seen` (null: a missing key) with `value` (null: a deletion). If the key has changed, it resolves to the
+ * `current` item instead. That change may be an earlier attempt at this one, whose response was lost.
+ * @type {(key: Bytes, seen: Api.Item | null, value: Bytes | null, signal: AbortSignal) => Promise<{ isWritten: boolean, current?: Api.Item | null }>}
  */
-export async function compareAndSwap(key, seen, value) {
+export async function compareAndSwap(key, seen, value, signal) {
   const options = value === null ? { method: "DELETE" } : { method: "PUT", body: toArray(value) };
-  try {
-    await request("api/key", { key, revision: seen?.revision ?? 0 }, options);
-    return { isDone: true };
-  } catch (error) {
-    if (error.status !== 409) throw error;
-    const { item } = await getKey(key);
-    // A browser repeats a request whose connection was closed, and the repetition conflicts with the original.
-    return { isDone: (item?.value ?? null) === value, current: item };
-  }
+  if (await edit("api/key", { key, revision: seen?.revision ?? 0 }, { ...options, signal })) return { isWritten: true };
+  return { isWritten: false, current: (await getKey(key, null, signal)).item };
 }
 
 /**
  * Changes several keys at once. Resolves to false, without effect, if one of them has changed since `parameters.revision`.
- * @type {(method: string, route: "keys" | "undo", parameters: Query) => Promise<boolean>}
+ * @type {(method: string, route: "keys" | "undo", parameters: Query, signal: AbortSignal) => Promise<boolean>}
  */
-export async function editKeys(method, route, parameters) {
-  try {
-    await request(`api/${route}`, parameters, { method });
-    return true;
-  } catch (error) {
-    if (error.status !== 409) throw error;
-    return false;
-  }
-}
+export const editKeys = async (method, route, parameters, signal) => (await edit(`api/${route}`, parameters, { method, signal })) !== null;
 
-/** @type {(node: string, id: string) => Promise<unknown>} */
-export const disconnect = (node, id) => request("api/client", { node, id }, { method: "DELETE" });
+/**
+ * Closes a connection, and resolves to whether it was still open.
+ * @type {(node: string, id: string, signal: AbortSignal) => Promise<boolean>}
+ */
+export const disconnect = async (node, id, signal) => (await edit("api/client", { node, id }, { method: "DELETE", signal })).was_open;

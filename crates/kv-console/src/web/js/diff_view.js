@@ -8,18 +8,20 @@ const TAGS = { removed: "del", added: "ins", context: "span" };
 
 /**
  * Resolves to the difference, or to a notice if it cannot be loaded.
- * @type {(key: Bytes, versions: Api.Versions, showsSecrets?: boolean) => Promise<HTMLElement>}
+ * @type {(key: Bytes, versions: Api.Versions, options?: { showsSecrets?: boolean, signal?: AbortSignal }) => Promise<HTMLElement>}
  */
-export async function diffView(key, versions, showsSecrets = false) {
+export async function diffView(key, versions, { showsSecrets = false, signal } = {}) {
+  let view;
+  const reload = (label, options) => button(label, async () => view.replaceWith(await diffView(key, versions, options)), { style: "plain" });
   try {
-    const { rows, has_secrets } = await getDiff(key, versions, showsSecrets);
-    const reveal = button("Show secrets", async () => view.replaceWith(await diffView(key, versions, true)), { style: "plain" });
+    const { rows, has_secrets } = await getDiff(key, versions, showsSecrets, signal);
+    const reveal = reload("Show secrets", { showsSecrets: true });
     const mask = has_secrets && !showsSecrets && h("div.gap", "The data of this Secret is masked. ", reveal);
-    const view = h("div.diff", { tabindex: 0, role: "group", "aria-label": "Difference" }, rows.map(rowView), mask);
-    return view;
+    view = h("div.diff", { tabindex: 0, role: "group", "aria-label": "Difference" }, rows.map(rowView), mask);
   } catch (error) {
-    return notice("bad", `The difference cannot be shown: ${error.message}`);
+    view = notice("bad", `The difference cannot be shown: ${error.message} `, reload("Try again", { showsSecrets }));
   }
+  return view;
 }
 
 /** @type {(row: Api.DiffRow) => HTMLElement} */

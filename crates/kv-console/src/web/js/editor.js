@@ -2,11 +2,11 @@
 
 import { compareAndSwap, findYamlError } from "./api.js";
 import { displayParts, fromArray, fromText, toReadable, toText } from "./bytes.js";
-import { ask, openDialog, submitButton, toast } from "./dialog.js";
+import { openDialog, Question, submitButton, toast } from "./dialog.js";
 import { diffView } from "./diff_view.js";
 import { fill, h } from "./dom.js";
 import { size } from "./format.js";
-import { format, isJson, minify } from "./json.js";
+import { format, isJson, minify, syntaxError } from "./json.js";
 import { announce } from "./live.js";
 import { NOTATIONS, notationFor } from "./notations.js";
 import { navigate } from "./routes.js";
@@ -24,7 +24,10 @@ const KUBERNETES_WARNING =
  */
 export async function editKey(key, item) {
   const isEncoded = ["k8s\0", "k8s:enc:"].some((magic) => item?.value.startsWith(magic));
-  if (isEncoded && !(await ask("Edit the bytes of a Kubernetes object?", KUBERNETES_WARNING, "Edit the bytes"))) return;
+  if (isEncoded) {
+    const action = submitButton("Edit the bytes", "danger");
+    if (!(await openDialog({ title: "Edit the bytes of a Kubernetes object?", body: h("p", KUBERNETES_WARNING), action }))) return;
+  }
   const keyField = { element: h("p.mono.subject", bytesText(key)), read: () => key };
   return edit(item ? "Edit key" : "New key", keyField, item);
 }
@@ -47,61 +50,67 @@ export function createKey(prefix) {
 async function edit(title, keyField, item) {
   const original = item?.value ?? "";
   const field = valueField(original);
-  const [conflict, action] = [h("div", { role: "alert" }), submitButton(item ? "Save" : "Create")];
   const lease = h("p.quiet", item?.lease && `The key keeps its lease ${item.lease}.`);
-  /** The key and the item that a save replaces. They change once the user has been shown a conflict. */
-  let base = { key: keyField.read(), item };
 
-  async function submit() {
+  /**
+   * Saves the value, or returns a question. Each answer holds only for what its question was about.
+   * @param {AbortSignal} signal
+   * @param {{ broken?: Bytes, replaced?: { key: Bytes, item: Api.Item | null } }} answers
+   */
+  async function save(signal, answers = {}) {
     const [key, value] = [keyField.read(), field.read()];
-    if (key !== base.key) base = { key, item: null };
-    if (!(await confirmSyntax(key, original, value))) return false;
-    const { isDone, current } = await compareAndSwap(key, base.item, value);
-    if (isDone) return true;
-    const what = !current ? "has been deleted" : base.item ? "has changed" : "already exists";
-    const when = current && [" (", stampText(current.stamp), ")"];
-    const advice = current ? "Overwriting it makes these changes:" : "You can create it again.";
-    const difference = current && (await diffView(key, { old: "now", draft: value }));
-    fill(conflict, notice("warn", `Not saved: the key ${what}`, when, `. ${advice}`), difference);
-    const withoutLease = item?.lease && "The key will have no lease, and will not expire.";
-    fill(lease, current?.lease ? `The key keeps its lease ${current.lease}.` : withoutLease);
-    action.textContent = current ? "Overwrite" : "Create";
-    base = { key, item: current };
-    return false;
+    const problem = value !== answers.broken && (await syntaxProblem(key, original, value, signal));
+    if (problem) return new Question(notice("warn", problem), "Save anyway", (signal) => save(signal, { ...answers, broken: value }));
+
+    const seen = answers.replaced?.key === key ? answers.replaced.item : item;
+    const { isWritten, current } = await compareAndSwap(key, seen, value, signal);
+    if (!isWritten && current?.value !== value) {
+      const content = await describeConflict(key, seen, current, value, signal);
+      const replaced = { key, item: current };
+      fill(lease, current?.lease ? `The key keeps its lease ${current.lease}.` : item?.lease && "The key will have no lease, and will not expire.");
+      const label = current ? "Overwrite" : seen?.lease ? "Create without a lease" : "Create it again";
+      return new Question(content, label, (signal) => save(signal, { broken: value, replaced }));
+    }
+    announce([{ key, kind: seen ? "updated" : "created" }]);
+    navigate("key", key);
+    toast(isWritten ? "Saved " : "Already saved: ", h("span.mono", bytesText(key)));
   }
 
-  const closed = new AbortController();
-  addEventListener("beforeunload", (event) => field.isModified() && event.preventDefault(), { signal: closed.signal });
-  const isSaved = await openDialog({
-    title,
-    style: "large",
-    body: [keyField.element, field.element, lease, conflict],
-    action,
-    submit,
-    mayCancel: () => !field.isModified() || ask("Discard your changes?", "The value has not been saved.", "Discard"),
-  });
-  closed.abort();
-  if (!isSaved) return;
-  announce([{ key: base.key, kind: base.item ? "updated" : "created" }]);
-  navigate("key", base.key);
-  toast("Saved ", h("span.mono", bytesText(base.key)));
+  const [body, action] = [[keyField.element, field.element, lease], submitButton(item ? "Save" : "Create")];
+  await openDialog({ title, style: "large", body, action, submit: save, effect: "saved", isModified: field.isModified });
+}
+
+/** @type {(key: Bytes, seen: Api.Item | null, current: Api.Item | null, draft: Bytes, signal: AbortSignal) => Promise<Child>} */
+async function describeConflict(key, seen, current, draft, signal) {
+  if (!current) return notice("warn", "Not saved: the key has been deleted.");
+  const what = `Not saved: the key ${seen ? "has changed" : "already exists"} (`;
+  const difference = await diffView(key, { old: "now", draft }, { signal });
+  return [notice("warn", what, stampText(current.stamp), "). Overwriting it makes these changes:"), difference];
 }
 
 /**
- * Resolves to whether `value` may be saved, and asks if it is broken JSON or YAML.
- * @type {(key: Bytes, original: Bytes, value: Bytes) => Promise<boolean>}
+ * Resolves to a warning if `value` is broken JSON or YAML.
+ * @type {(key: Bytes, original: Bytes, value: Bytes, signal: AbortSignal) => Promise<string | null>}
  */
-async function confirmSyntax(key, original, value) {
-  if (isJson(toReadable(value))) return true;
-  if (isJson(toReadable(original))) return ask("Save invalid JSON?", "The value was valid JSON, and no longer is.", "Save anyway");
+async function syntaxProblem(key, original, value, signal) {
+  if (isJson(toReadable(value))) return null;
+  if (/\.json$/i.test(key) || isJson(toReadable(original))) {
+    const error = syntaxError(toReadable(value) ?? "");
+    if (error) return `Save invalid JSON? ${error}.`;
+    return isJson(toReadable(original)) ? "The value was a JSON object or array, and this is neither." : null;
+  }
   const isNamedYaml = /\.ya?ml$/i.test(key);
   // Almost any text is valid YAML, so only several lines with fields or items count.
   const resemblesYaml = (original || value).match(/^[ \t]*([\w./-]+:|-)(?=\s|$)/gm)?.length > 1;
-  // A check that fails must not prevent the save.
-  const check = (text) => findYamlError(key, text).catch(() => null);
-  const error = (isNamedYaml || resemblesYaml) && (await check(value));
-  if (!error || (!isNamedYaml && (await check(original)))) return true;
-  return ask("Save invalid YAML?", `Line ${error.line}: ${error.reason}.`, "Save anyway");
+  try {
+    const error = (isNamedYaml || resemblesYaml) && (await findYamlError(key, value, signal));
+    if (!error || (!isNamedYaml && (await findYamlError(key, original, signal)))) return null;
+    return `Save invalid YAML? Line ${error.line}: ${error.reason}.`;
+  } catch (error) {
+    // The check takes far more memory than the write, so an overloaded node may still accept the value.
+    if (error.status !== 503) throw error;
+    return `The value could not be checked as YAML: ${error.message}.`;
+  }
 }
 
 /** Returns the `element` that edits a value in a choice of notations, and functions to `read` it and to tell if it `isModified`. */
@@ -132,9 +141,9 @@ function valueField(original) {
 
   async function loadFile() {
     const [chosen] = file.files;
+    file.value = "";
     if (chosen?.size > VALUE_BYTES_MAX) throw new Error(`A value has at most ${size(VALUE_BYTES_MAX)}.`);
     if (chosen) write(fromArray(new Uint8Array(await chosen.arrayBuffer())));
-    file.value = "";
   }
 
   /** Wraps an action, so that its error appears in the status line. */

@@ -1,12 +1,13 @@
 // The pages of a prefix: its keys, its recent changes, and its space.
 
+import { deleteFolder, exportFolder } from "./actions.js";
 import { get } from "./api.js";
 import { h, morph } from "./dom.js";
 import { createKey } from "./editor.js";
-import { deleteFolder, exportFolder, revertFolder, undoChanges } from "./folder_actions.js";
 import { number, plural, size } from "./format.js";
 import { historyEnd } from "./history.js";
 import { pager } from "./pager.js";
+import { revertFolder, undoChanges } from "./revert.js";
 import { foldersOf, href } from "./routes.js";
 import { session } from "./session.js";
 import { spaceTable } from "./space.js";

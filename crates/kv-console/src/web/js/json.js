@@ -8,13 +8,18 @@ const INDENT_MAX = 24;
  * Returns whether a text is a JSON object or array.
  * @type {(text: string | null) => boolean}
  */
-export function isJson(text) {
-  if (text === null || !/^\s*[[{]/.test(text)) return false;
+export const isJson = (text) => text !== null && /^\s*[[{]/.test(text) && syntaxError(text) === null;
+
+/**
+ * Returns the reason why a text is not a JSON value, or null if it is one.
+ * @type {(text: string) => string | null}
+ */
+export function syntaxError(text) {
   try {
     JSON.parse(text);
-    return true;
-  } catch {
-    return false;
+    return null;
+  } catch (error) {
+    return error.message;
   }
 }
 

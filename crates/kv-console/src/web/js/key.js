@@ -1,5 +1,6 @@
 // The page of one key: its value, its metadata and its history.
 
+import { deleteKey } from "./actions.js";
 import { getKey } from "./api.js";
 import { copy } from "./dialog.js";
 import { fill, h } from "./dom.js";
@@ -7,7 +8,6 @@ import { createKey, editKey } from "./editor.js";
 import { number, size } from "./format.js";
 import { keyHistory } from "./history.js";
 import { onChanges, throttled } from "./live.js";
-import { deleteKey } from "./revert.js";
 import { foldersOf } from "./routes.js";
 import { valueView } from "./value.js";
 import { button, emptyState, facts, leaseLink, notice, pathHeading, stampText } from "./widgets.js";

@@ -49,7 +49,8 @@ async function confirmDisconnect({ target }) {
   if (!id) return;
   const body = h("p", "Close the connection of ", text(user), ` from ${address}? The client will probably reconnect.`);
   const action = submitButton("Disconnect", "danger");
-  if (await openDialog({ title: `Disconnect ${node}-${id}`, body, action, submit: () => disconnect(node, id) })) toast("Disconnected");
+  const submit = async (signal) => toast((await disconnect(node, id, signal)) ? "Disconnected" : "The connection was already closed");
+  await openDialog({ title: `Disconnect ${node}-${id}`, body, action, submit, effect: "disconnected" });
 }
 
 /** @type {(listed: { node: string, client: Api.Client }) => Child[]} */

@@ -23,7 +23,7 @@ const HELP = [
 export function enableShortcuts() {
   document.addEventListener("keydown", (event) => {
     const isTyping = /** @type {Element} */ (event.target).matches?.("input, textarea, select");
-    if (isTyping || event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open]")) return;
+    if (isTyping || event.repeat || event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open]")) return;
     const controls = /** @type {HTMLElement[]} */ ([...document.querySelectorAll("[data-shortcut]")]);
     const control = controls.find((it) => it.dataset.shortcut === event.key && it.getClientRects().length);
     if (!control) return;

@@ -89,6 +89,12 @@ export function elided(bytes) {
  */
 export const previewText = (bytes) => fragmentText(trimPartial(bytes).replace(/[ \t\r\n]+/g, " ").slice(0, 512));
 
+/**
+ * Names the keys that a prefix selects.
+ * @type {(prefix: Bytes) => Child}
+ */
+export const prefixText = (prefix) => (prefix ? [!prefix.endsWith("/") && "All keys that start with ", bytesText(prefix)] : "All keys");
+
 /** @type {(key: Bytes, shown?: Bytes) => HTMLElement} */
 export const keyLink = (key, shown = key) => h("a.mono", { href: href("key", key) }, bytesText(shown));
 
