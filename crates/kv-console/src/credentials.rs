@@ -66,11 +66,15 @@ pub async fn log_out(
     conn: &Arc<ConnInfo>,
     headers: &HeaderMap,
 ) -> HttpResponse {
-    // Credentials that are refused need no logout.
-    if let Ok(ctx) = authenticate(service, conn, headers).await
-        && let Err(error) = service.logout(&ctx).await
-    {
-        return error_response(&ctx, &error);
+    match authenticate(service, conn, headers).await {
+        Ok(ctx) => {
+            if let Err(error) = service.logout(&ctx).await {
+                return error_response(&ctx, &error);
+            }
+        }
+        // Credentials that are refused need no logout, unlike those that could not be checked.
+        Err(response) if response.status() == StatusCode::UNAUTHORIZED => {}
+        Err(response) => return response,
     }
     set_cookie(conn, None)
 }

@@ -6,10 +6,10 @@ import { clusterPage } from "./js/cluster.js";
 import { warn } from "./js/dialog.js";
 import { byId, h } from "./js/dom.js";
 import { leasePage, leasesPage, locksPage } from "./js/leases.js";
-import { followChanges, followHeartbeat } from "./js/live.js";
+import { followChanges } from "./js/live.js";
 import { clientsPage, eventsPage, limitsPage } from "./js/operations.js";
 import { currentRoute, href } from "./js/routes.js";
-import { accountControls, session, startSession } from "./js/session.js";
+import { accountControls, followSession, session, startSession } from "./js/session.js";
 import { enableShortcuts, helpButton } from "./js/shortcuts.js";
 import { followStatus } from "./js/status.js";
 import { emptyState, notice } from "./js/widgets.js";
@@ -54,6 +54,7 @@ function show() {
 async function start() {
   byId("main").replaceChildren();
   await startSession();
+  followSession();
   byId("account").append(...accountControls(), helpButton());
   if (!session.may_operate && !session.may_read && !session.may_administer) {
     const advice = "An administrator can grant a role with kvctl user grant.";
@@ -77,7 +78,6 @@ async function start() {
     .map(([name, label], index) => ({ name, link: h("a", { href: href(name), "data-shortcut": index + 1 }, label) }));
   byId("sections").append(...sections.map(({ link }) => link));
 
-  followHeartbeat(() => {});
   if (session.may_operate) followStatus();
   if (session.may_read) followChanges(session.revision);
   enableShortcuts();

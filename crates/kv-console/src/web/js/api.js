@@ -31,6 +31,8 @@ export class RequestError extends Error {
 let [reauthenticate, reportUnavailable] = [null, null];
 /** The login in progress. Other requests wait for it, so that polling does not fill the audit log with denials. */
 let login = null;
+/** The number of times that the login form has closed. */
+let logins = 0;
 
 /**
  * Sets the function that asks for credentials after a 401. If it resolves to true, the request is repeated.
@@ -52,7 +54,10 @@ export function onUnavailable(handler) {
  * Asks for credentials, unless that is in progress. Resolves to whether the visitor has logged in.
  * @type {() => Promise<boolean>}
  */
-export const requireLogin = () => (login ??= reauthenticate().finally(() => (login = null)));
+export const requireLogin = () => (login ??= reauthenticate().finally(() => ((login = null), logins++)));
+
+/** @type {() => boolean} */
+export const isLoggingIn = () => login !== null;
 
 /**
  * Sends a request once, and returns its JSON. It never waits without a limit.
@@ -91,6 +96,7 @@ async function request(path, parameters, options) {
   const query = given.map(([name, value]) => `${name}=${percentEncode(String(value))}`).join("&");
   for (;;) {
     await login;
+    const loginsBefore = logins;
     try {
       const response = await send(query ? `${path}?${query}` : path, options);
       if ("is_stale" in response) byId("stale").hidden = !response.is_stale;
@@ -99,7 +105,8 @@ async function request(path, parameters, options) {
     } catch (error) {
       if (error.status === 503 || error.status === 429) reportUnavailable?.();
       if (error.status !== 401 || !reauthenticate) throw error;
-      if (!(await requireLogin())) throw error;
+      // A long poll may have been sent with the previous cookie.
+      if (logins === loginsBefore && !(await requireLogin())) throw error;
     }
   }
 }

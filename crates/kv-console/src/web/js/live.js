@@ -1,6 +1,6 @@
 // Keeps the page current. One long poll reports the changed keys, and each view reloads what it shows of them.
 
-import { get, onUnavailable } from "./api.js";
+import { get, isLoggingIn, onUnavailable } from "./api.js";
 import { onContactLost, setOffline } from "./contact.js";
 
 const POLL_PAUSE_MS = 200;
@@ -54,7 +54,7 @@ export async function followChanges(after) {
 export async function followHeartbeat(listener) {
   for (let hasFailed = false; ; await sleep(HEARTBEAT_PAUSE_MS)) {
     await visible();
-    const late = setTimeout(() => setOffline("heartbeat", new Error("This node does not respond.")), LATE_MS);
+    const late = setTimeout(() => isLoggingIn() || setOffline("heartbeat", new Error("This node does not respond.")), LATE_MS);
     try {
       listener(await get("session"));
       setOffline("heartbeat", null);

@@ -1,14 +1,19 @@
 // The visitor's identity and permissions, and the login form.
 
-import { onUnauthorized, send } from "./api.js";
+import { onUnauthorized, requireLogin, send } from "./api.js";
 import { openDialog, submitButton } from "./dialog.js";
 import { h } from "./dom.js";
+import { followHeartbeat } from "./live.js";
 import { badge, button, notice } from "./widgets.js";
 
 /** The response of `/api/session`. The page is reloaded when the user changes. */
 export const session = /** @type {Api.Session} */ ({});
 
-const logOut = () => send("logout", { method: "POST" });
+/** Notifies the other tabs of a logout. They share the cookie, but a hidden one does not poll. */
+const logouts = new BroadcastChannel("logout");
+let isReloading = false;
+
+const endLogin = (signal) => send("logout", { method: "POST", signal });
 
 async function load() {
   try {
@@ -16,7 +21,7 @@ async function load() {
   } catch (error) {
     if (error.status !== 401) throw error;
     // The cookie is no longer valid.
-    await logOut();
+    await endLogin();
     return send("api/session");
   }
 }
@@ -36,13 +41,61 @@ export async function startSession() {
   onUnauthorized(() => logInAgain(session.user ? "Your login has ended." : "This requires a login."));
 }
 
+/**
+ * Notices when the login ends, or another tab replaces it.
+ * @type {() => void}
+ */
+export function followSession() {
+  logouts.onmessage = () => session.user && requireLogin();
+  followHeartbeat((now) => (session.user && now.has_users && !now.user ? requireLogin() : adopt(now)));
+}
+
+/** Hides all that was loaded with the user's permissions. */
+const conceal = (isConcealed) => document.body.classList.toggle("concealed", isConcealed);
+
+/** Reloads the page if the visitor or their permissions have changed. */
+function adopt(now) {
+  conceal(session.user !== null && now.user !== session.user);
+  const fields = ["user", "has_users", "may_read", "may_operate"];
+  // The user can refuse the reload, to keep an unsaved edit.
+  if (isReloading || fields.every((field) => now[field] === session[field])) return;
+  isReloading = true;
+  location.reload();
+}
+
 /** Asks for a login without leaving the page, so that an unsaved edit survives. Resolves to whether it succeeded. */
 async function logInAgain(reason) {
+  const focused = /** @type {HTMLElement} */ (document.activeElement);
+  conceal(session.user !== null);
   const isDone = await loginDialog(reason, "Cancel");
-  const now = await load();
-  const fields = ["user", "has_users", "may_read", "may_operate"];
-  if (fields.some((field) => now[field] !== session[field])) location.reload();
+  adopt(await load());
+  focused.focus();
   return isDone;
+}
+
+/** Ends the login, or throws. */
+async function logOut(signal) {
+  await endLogin(signal);
+  const now = await send("api/session", { signal });
+  if (now.user) {
+    throw new Error(`Your browser logs you in as ${now.user} by itself, with a client certificate or a stored password. Close the browser to end that.`);
+  }
+  logouts.postMessage(null);
+  adopt(now);
+}
+
+/** @type {(event: MouseEvent) => Promise<void>} */
+async function onLogOut({ currentTarget }) {
+  const control = /** @type {HTMLElement} */ (currentTarget);
+  if (control.ariaBusy) return;
+  control.ariaBusy = "true";
+  try {
+    await logOut();
+  } catch (error) {
+    const body = [h("p", "You may still be logged in."), h("p.quiet", error.message)];
+    openDialog({ title: "The logout has failed", body, action: submitButton("Try again"), cancel: "Close", submit: logOut });
+  }
+  control.ariaBusy = null;
 }
 
 function loginDialog(reason, cancel) {
@@ -58,10 +111,10 @@ function loginDialog(reason, cancel) {
     body: [h("p.quiet", reason), h("label.field", "User", user), h("label.field", "Password or key", secret)],
     action: submitButton("Log in"),
     cancel,
-    submit() {
+    submit(signal) {
       const body = JSON.stringify({ user: user.value, secret: secret.value });
       secret.value = "";
-      return send("login", { method: "POST", headers: { "content-type": "application/json" }, body });
+      return send("login", { method: "POST", headers: { "content-type": "application/json" }, body, signal });
     },
   });
 }
@@ -71,10 +124,7 @@ function loginDialog(reason, cancel) {
  * @type {() => HTMLElement[]}
  */
 export function accountControls() {
-  if (session.user) {
-    const leave = () => logOut().finally(() => location.reload());
-    return [h("bdi.user", session.user), button("Log out", leave, { style: "plain" })];
-  }
+  if (session.user) return [h("bdi.user", session.user), button("Log out", onLogOut, { style: "plain" })];
   if (session.has_users) return [button("Log in", () => logInAgain("Log in to use your own permissions."))];
   if (session.may_edit) return [];
   const readOnly = badge("neutral", "Read-only");
