@@ -146,8 +146,11 @@ pub(super) async fn get(store: &Store<'_>, query: Query<'_>) -> Result<(Value, C
 fn kubernetes_object(value: &[u8]) -> Option<Value> {
     /// etcd's limit. The text is not charged to the memory for responses.
     const BYTES_MAX: usize = 1536 << 10;
-    let object = Object::of(value).filter(|_| value.len() <= BYTES_MAX)?;
-    let [masked, shown] = [Secrets::Masked, Secrets::Shown].map(|it| object.text(it));
-    let shown = (shown != masked).then_some(shown);
+    let object = Object::of(value)?;
+    let [masked, shown] = [Secrets::Masked, Secrets::Shown].map(|secrets| match value.len() {
+        ..=BYTES_MAX => object.text(secrets),
+        _ => format!("{}, which is too large to decode", object.summary()),
+    });
+    let shown = object.is_secret().then_some(shown);
     Some(json!({ "text": masked, "with_secrets": shown }))
 }

@@ -135,7 +135,7 @@ declare namespace Api {
 
   interface KubernetesObject {
     text: string;
-    /** The same with the data of a Secret. */
+    /** The same with the data of a Secret. It is null for any other object. */
     with_secrets: string | null;
   }
 

@@ -17,6 +17,7 @@ const VALUE_BYTES_MAX = 16 << 20;
 const KUBERNETES_WARNING =
   "This object is stored in a binary format, so the console can edit it only as hexadecimal bytes, and nothing validates the result. " +
   "One wrong byte can keep the API server from listing any object of this kind. Use kubectl edit instead.";
+const SECRET_WARNING = "The editor shows the data of this Secret unmasked.";
 
 /**
  * Edits `item`, or creates the key if it is null.
@@ -24,9 +25,10 @@ const KUBERNETES_WARNING =
  */
 export async function editKey(key, item) {
   const isEncoded = ["k8s\0", "k8s:enc:"].some((magic) => item?.value.startsWith(magic));
-  if (isEncoded) {
-    const action = submitButton("Edit the bytes", "danger");
-    if (!(await openDialog({ title: "Edit the bytes of a Kubernetes object?", body: h("p", KUBERNETES_WARNING), action }))) return;
+  const warnings = [isEncoded && KUBERNETES_WARNING, item?.object?.with_secrets && SECRET_WARNING].filter(Boolean);
+  if (warnings.length) {
+    const [body, action] = [warnings.map((text) => h("p", text)), submitButton("Edit the bytes", "danger")];
+    if (!(await openDialog({ title: "Edit the bytes of a Kubernetes object?", body, action }))) return;
   }
   const keyField = { element: h("p.mono.subject", bytesText(key)), read: () => key };
   return edit(item ? "Edit key" : "New key", keyField, item);

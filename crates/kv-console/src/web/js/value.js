@@ -40,15 +40,20 @@ export function valueView(key) {
     const whole = (isFolded && folded) || full;
     const shown = isWhole ? whole : whole.slice(0, SHOWN_AT_FIRST);
     const decorate = mode === "JSON" ? highlight : markInvisible;
+    const isMasked = Boolean(object?.with_secrets) && !showsSecrets;
+    const isWithheld = isMasked && mode !== "Object";
     if (!bytes) fill(output, h("i.quiet", "The value is empty."));
+    else if (isWithheld) fill(output, h("i.quiet", "The bytes of this Secret are masked."));
     else if (mode === "Hex") fill(output, hexDump(shown).join("\n"));
     else fill(output, shown.length > SHOWN_AT_FIRST ? shown : decorate(shown));
-    reveal.hidden = mode !== "Object" || !object.with_secrets;
+    // Without the clipboard API, Copy shows the text.
+    copyButton.hidden = text === null || isMasked;
+    reveal.hidden = !object?.with_secrets;
     reveal.textContent = showsSecrets ? "Mask secrets" : "Show secrets";
-    unfold.hidden = folded === null;
+    unfold.hidden = isWithheld || folded === null;
     unfold.textContent = isFolded ? "Show managedFields" : "Fold managedFields";
     output.classList.toggle("hex", mode === "Hex");
-    showAll.hidden = shown.length === whole.length;
+    showAll.hidden = isWithheld || shown.length === whole.length;
     showAll.textContent = `Show all ${size(bytes.length)}`;
   }
 
@@ -57,7 +62,7 @@ export function valueView(key) {
     formatted = isJson(text) ? format(text) : null;
     modes.Object.hidden = !object;
     modes.JSON.hidden = formatted === null || formatted.length > FORMATTED_MAX;
-    modes.Text.hidden = copyButton.hidden = text === null;
+    modes.Text.hidden = text === null;
     render();
   }
 
