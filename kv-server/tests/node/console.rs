@@ -107,9 +107,12 @@ fn undo_does_what_it_has_shown_or_nothing() {
         let plan = visitor.get(&route).await;
         let actions = fields(plan["steps"].as_array().unwrap(), "/action");
         assert_eq!(actions, json!(["delete", "create", "update"]));
-        assert_eq!([&plan["changed_later"], &plan["leased"]], [1, 1]);
+        assert_eq!([&plan["changed_later"], &plan["owned"]], [1, 1]);
 
-        let undo = |plan: &Value| format!("POST /api/{route}&revision={}", plan["revision"]);
+        let whole = |plan: &Value| format!("POST /api/{route}&revision={}", plan["revision"]);
+        assert_eq!(text(&plan["split"]["key"]), "a/later");
+        assert_eq!(visitor.status(&whole(&plan), b"").await, 400);
+        let undo = |plan: &Value| format!("{}&partial=yes", whole(plan));
         assert_eq!(
             visitor.with("origin", "http://other.example").status(&undo(&plan), b"").await,
             403
@@ -129,6 +132,40 @@ fn undo_does_what_it_has_shown_or_nothing() {
         let mut refused =
             visitor.response(&format!("GET /api/undo?prefix=a/&after={after}"), b"").await;
         assert!(refused.text().await.contains("use `kvctl revert`"));
+    });
+}
+
+#[test]
+fn undo_keeps_the_expiry_and_needs_a_selection() {
+    Setup::nodes(1).operate(|it| it.http_anonymous_edit = true).run(async |cluster| {
+        let (kv, visitor) = (cluster.client(), visit(cluster, 1));
+        let lease = kv.lease(Duration::from_secs(600)).await.unwrap();
+        let after = kv.put("k", "old").lease(&lease).await.unwrap().revision;
+        let undo = async |selection: &str| {
+            let now = visitor.get("session").await["revision"].clone();
+            let period = format!("after={after}&upto={now}&revision={now}");
+            visitor.status(&format!("POST /api/undo?{selection}&{period}"), b"").await
+        };
+        let stored = async || kv.get("k").await.unwrap().map(|it| (it.value, it.lease));
+        assert_eq!(undo("key=k").await, 400, "there is nothing to undo");
+
+        kv.put("k", "new").await.unwrap();
+        for everything in ["", "prefix=", "key="] {
+            assert_eq!(undo(everything).await, 400, "{everything}");
+        }
+        assert_eq!(undo("prefix=&all=yes").await, 200);
+        assert_eq!(stored().await, Some(("old".into(), lease.id())));
+
+        let other = kv.lease(Duration::from_secs(600)).await.unwrap();
+        kv.put("k", "new").lease(&other).await.unwrap();
+        assert_eq!((undo("key=k").await, undo("key=k&owned=yes").await), (400, 200));
+        assert_eq!(stored().await, Some(("old".into(), other.id())));
+
+        kv.put("k", "new").await.unwrap();
+        lease.revoke().await.unwrap();
+        assert_eq!(undo("key=k&steps=1").await, 409, "the lease has ended since the preview");
+        assert_eq!((undo("key=k").await, undo("key=k&permanent=yes").await), (400, 200));
+        assert_eq!(stored().await, Some(("old".into(), 0)));
     });
 }
 

@@ -51,7 +51,9 @@ async fn a_folder_is_exported_and_deleted_as_it_was_seen() {
     for prefix in ["", "a"] {
         assert_eq!(visitor.status(&delete(prefix, &seen), b"").await, 400);
     }
+    assert_eq!(visitor.get(&format!("leased?prefix=a/&revision={seen}")).await["count"], 1);
     visitor.json(&delete("a/", &seen), b"").await;
+    assert_eq!(visitor.status(&delete("a/", &seen), b"").await, 409, "nothing is left");
     assert_eq!(visitor.tree("").await, ["a0"]);
 }
 

@@ -75,8 +75,12 @@ impl Browser {
     }
 
     async fn command(&self, path: &str, body: Value) -> Result<Value, String> {
+        self.request("POST", path, body).await
+    }
+
+    async fn request(&self, method: &str, path: &str, body: Value) -> Result<Value, String> {
         let Self { address, session, .. } = self;
-        let head = format!("POST {session}{path} HTTP/1.1\r\nhost: {address}\r\n");
+        let head = format!("{method} {session}{path} HTTP/1.1\r\nhost: {address}\r\n");
         let mut response =
             HttpResponse::to(&TcpConnector, address, &head, body.to_string().as_bytes()).await;
         let value = serde_json::from_str::<Value>(&response.text().await).unwrap()["value"].take();
@@ -85,6 +89,19 @@ impl Browser {
 
     pub(crate) async fn open(&self, url: &str) {
         self.command("/url", json!({ "url": url })).await.unwrap();
+    }
+
+    /// Continues in a new tab, and returns the previous one.
+    pub(crate) async fn open_tab(&self, url: &str) -> Value {
+        let previous = self.request("GET", "/window", json!({})).await.unwrap();
+        let opened = self.command("/window/new", json!({ "type": "tab" })).await.unwrap();
+        self.switch_to(&opened["handle"]).await;
+        self.open(url).await;
+        previous
+    }
+
+    pub(crate) async fn switch_to(&self, tab: &Value) {
+        self.command("/window", json!({ "handle": tab })).await.unwrap();
     }
 
     /// Sets the width of the screen in pixels. Zero restores it.
@@ -114,11 +131,29 @@ impl Browser {
         self.on_element(selector, "", Some(("value", json!({ "text": input.concat() })))).await;
     }
 
+    pub(crate) async fn focus(&self, selector: &str) {
+        self.sees(selector, "").await;
+        self.run(&format!("document.querySelector({}).focus()", json!(selector))).await;
+    }
+
     /// Presses keys, wherever the focus is.
     pub(crate) async fn press(&self, keys: &[&str]) {
+        self.strike(keys, &["keyDown", "keyUp"]).await;
+    }
+
+    /// Holds keys down. Those that are down already repeat.
+    pub(crate) async fn hold(&self, keys: &[&str]) {
+        self.strike(keys, &["keyDown"]).await;
+    }
+
+    pub(crate) async fn release(&self, keys: &[&str]) {
+        self.strike(keys, &["keyUp"]).await;
+    }
+
+    async fn strike(&self, keys: &[&str], motions: &[&str]) {
         let strokes = keys
             .iter()
-            .flat_map(|key| ["keyDown", "keyUp"].map(|it| json!({ "type": it, "value": key })));
+            .flat_map(|key| motions.iter().map(move |it| json!({ "type": it, "value": key })));
         let keyboard =
             json!({ "type": "key", "id": "keyboard", "actions": Value::from_iter(strokes) });
         self.command("/actions", json!({ "actions": [keyboard] })).await.unwrap();

@@ -1,8 +1,8 @@
 // Seeded property tests of the console's modules. `console_page.rs` runs this as a function in the page.
 
-const names = ["bytes", "notations", "json", "status"];
+const names = ["bytes", "notations", "json", "status", "dom"];
 const modules = Promise.all(names.map((name) => import(`${location.origin}/js/${name}.js`)));
-return modules.then(([bytes, { NOTATIONS, notationFor }, json, status]) => {
+return modules.then(([bytes, { NOTATIONS, notationFor }, json, status, { h, morph }]) => {
   let seed = 1;
   const below = (bound) => (seed = (seed * 48271) % 0x7fffffff) % bound;
   const pick = (items) => items[below(items.length)];
@@ -43,5 +43,19 @@ return modules.then(([bytes, { NOTATIONS, notationFor }, json, status]) => {
   same(titles(member(1, 4), member(2, 4), member(3, 4), { id: 4, is_up: false }), ["Node 4 is down."], "a dead node");
   same(titles(member(1, 3), member(2, 3), member(3, "1, 2")), ["Nodes 1 and 2:", "Node 3:"], "a broken link");
   same(titles({ id: 4, is_up: true, problem: "it is stuck" }), ["Node 4:"], "a stuck node");
+  const alarmed = { id: 1, is_up: true, view: { figures: {}, alarms: [{ name: "of_a_later_release", text: "it is odd" }] } };
+  same(status.problems({ nodes: [alarmed] })[0].text, "it is odd", "an unknown alarm");
+
+  // However a list changes, the focus stays with its row for as long as that exists.
+  const list = document.body.appendChild(h("div"));
+  for (let round = 0; round < 500; round++) {
+    const focused = pick([...list.children, null]);
+    focused?.focus();
+    const [ids, id] = [[...new Set(several(() => String(below(9))))], focused?.textContent];
+    morph(list, ids.map((id) => h("button", { "data-identity": id }, id)));
+    same(list.textContent, ids.join(""), "the order");
+    if (focused) same(list.querySelector(":focus")?.textContent, ids.includes(id) ? id : undefined, "the focus");
+  }
+  list.remove();
   return null;
 });

@@ -18,13 +18,13 @@ use crate::{
     secured::Secured,
 };
 
-async fn stored(kv: &Client, key: impl AsRef<[u8]>) -> Option<Vec<u8>> {
+pub(crate) async fn stored(kv: &Client, key: impl AsRef<[u8]>) -> Option<Vec<u8>> {
     kv.get(key.as_ref().to_vec()).await.unwrap().map(|item| item.value.into())
 }
 
 /// Presses a dialog's button, and waits until it has closed.
-async fn confirm(browser: &Browser, label: &str) {
-    browser.click("dialog button", label).await;
+pub(crate) async fn confirm(browser: &Browser, label: &str) {
+    browser.click("dialog button:enabled", label).await;
     browser.sees_no("dialog").await;
 }
 
@@ -157,7 +157,6 @@ async fn resolves_a_conflict_and_reverts(browser: &Browser, kv: &Client, url: &s
     browser.click("button", "Edit").await;
     browser.type_in("textarea", &[END, " and mine", ESCAPE]).await;
     browser.sees("dialog", "Discard your changes?").await;
-    browser.press(&[ESCAPE]).await;
     kv.put("app/motd", "theirs").await.unwrap();
     browser.click("dialog button", "Save").await;
     browser.sees("dialog del", "theirs").await;
@@ -197,7 +196,7 @@ async fn deletes_a_folder_and_undoes_changes(browser: &Browser, kv: &Client, url
     kv.put("shop/c", "unseen").await.unwrap();
     browser.click("dialog button", "Delete").await;
     browser.sees("dialog", "3 keys will be deleted").await;
-    confirm(browser, "Delete").await;
+    confirm(browser, "Delete anyway").await;
     assert_eq!(stored(kv, "shop/c").await, None);
 
     browser.click(".tabs a", "Changes").await;
@@ -228,6 +227,9 @@ async fn masks_a_kubernetes_secret(browser: &Browser, kv: &Client, url: &str) {
     browser.sees(".code", "password: (7 bytes, masked)").await;
     browser.sees(".diff", "is masked").await;
     assert_eq!(shows_password().await, false);
+    browser.click(".value button", "Hex").await;
+    browser.sees(".code", "are masked").await;
+    browser.click(".value button", "Object").await;
     browser.click(".diff button", "Show secrets").await;
     browser.sees(".diff del", "password: hunter1").await;
     browser.click(".value button", "Show secrets").await;

@@ -18,6 +18,7 @@ mod client_library;
 mod closed;
 mod console_api;
 mod console_browser;
+mod console_mistakes;
 mod console_page;
 mod continuous_backup;
 mod continuous_backup_s3;
