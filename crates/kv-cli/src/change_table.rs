@@ -5,12 +5,12 @@
 use std::iter::zip;
 
 use kv_diff::{Row, checksum, escape};
-use kv_kubernetes::{Object, Secrets};
 use kv_units::counted;
 use unicode_width::{UnicodeWidthChar as _, UnicodeWidthStr as _};
 
 use crate::failure::Failure;
 use crate::output::{CELL_CHARACTERS, Emphasis, Output, terminal_width};
+use crate::value::{Shown, View};
 
 /// Columns are aligned in memory, so a long table is printed in sections of this many lines.
 const SECTION_LINES: usize = 10_000;
@@ -19,7 +19,7 @@ const GAP: usize = 2;
 
 pub(crate) struct ChangeTable {
     header: &'static [&'static str],
-    secrets: Secrets,
+    view: View,
     entries: Vec<Entry>,
     lines: usize,
 }
@@ -44,9 +44,9 @@ enum Value {
 }
 
 impl ChangeTable {
-    /// Creates a table whose `header` ends with the key and the new value, with or without the old value between them.
-    pub(crate) const fn new(header: &'static [&'static str], secrets: Secrets) -> Self {
-        Self { header, secrets, entries: Vec::new(), lines: 0 }
+    /// Creates a table whose `header` ends with the key, the old value and the new value. It may omit the old value, or both.
+    pub(crate) const fn new(header: &'static [&'static str], view: View) -> Self {
+        Self { header, view, entries: Vec::new(), lines: 0 }
     }
 
     /// Adds a change, given the cells before its key, and its old and new value.
@@ -58,12 +58,14 @@ impl ChangeTable {
         values: [Option<&[u8]>; 2],
     ) -> Result<(), Failure> {
         cells.push(escape(key));
-        let difference = match values {
-            [old @ Some(_), new @ Some(_)] => kv_diff::compare(old, new, self.secrets),
+        let values = values.map(|it| it.map(|value| self.view.show(value)));
+        let difference = match &values {
+            [Some(old), Some(new)] => old.difference(new),
             _ => Vec::new(),
         };
         let without_column = cells.len() + values.len() - self.header.len();
-        let values = values[without_column..].iter().map(|it| it.map(Value::of)).collect();
+        let values =
+            values[without_column..].iter().map(|it| it.as_ref().and_then(Value::of)).collect();
         self.lines += 1 + difference.len();
         self.entries.push(Entry { cells, values, difference });
         if self.lines < SECTION_LINES { Ok(()) } else { self.print(output) }
@@ -76,7 +78,7 @@ impl ChangeTable {
         let Some(first) = entries.first() else { return Ok(()) };
         let used: usize = self.widths(&entries).iter().take(first.cells.len()).sum();
         let share = terminal_width().map_or(usize::MAX, usize::from).saturating_sub(used)
-            / first.values.len();
+            / first.values.len().max(1);
         let value_width = share.saturating_sub(GAP).clamp(VALUE_WIDTH_MIN, CELL_CHARACTERS);
         entries.iter_mut().for_each(|entry| entry.fit(value_width));
 
@@ -125,14 +127,13 @@ impl Value {
     /// More than a cell can show, even at four bytes per character.
     const START_BYTES: usize = 4 * (CELL_CHARACTERS + 1);
 
-    fn of(value: &[u8]) -> Self {
+    fn of(shown: &Shown<'_>) -> Option<Self> {
         let start = |bytes: &[u8]| escape(&bytes[..bytes.len().min(Self::START_BYTES)]);
-        match Object::of(value) {
-            Some(object) => Self::Object(start(object.summary().as_bytes())),
-            None => {
-                Self::Other { start: start(value), bytes: value.len(), checksum: checksum(value) }
-            }
+        if let Some(name) = shown.name() {
+            return Some(Self::Object(start(name.as_bytes())));
         }
+        let value = shown.bytes()?;
+        Some(Self::Other { start: start(value), bytes: value.len(), checksum: checksum(value) })
     }
 
     fn is_whole(&self, width: usize) -> bool {

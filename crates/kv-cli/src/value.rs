@@ -1,23 +1,166 @@
-//! Shows values to people. Kubernetes objects are decoded; the formats for programs keep their bytes.
+//! Decides how much of a value is printed. Every value that a person may see passes through [`View::show`].
 
+use std::io::{self, IsTerminal as _};
+
+use kv_diff::Row;
 use kv_kubernetes::{Object, Secrets};
+use serde::Deserialize;
 
-use crate::args::Global;
-use crate::output::{cell, sanitize, sanitize_bytes};
+use crate::args::{Format, Global, ShowValues};
+use crate::output::{cell, escape, sanitize, sanitize_bytes};
 
-pub(crate) const fn secrets(global: &Global) -> Secrets {
-    if global.show_secrets { Secrets::Shown } else { Secrets::Masked }
+/// The audience of a command's values.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum View {
+    /// A program, which needs the stored bytes.
+    Exact,
+    Person(Secrets),
+    /// A log, which gets no value that was not requested.
+    Hidden,
 }
 
-/// Returns a whole value, for a terminal.
-pub(crate) fn text(value: &[u8], secrets: Secrets) -> String {
-    match Object::of(value) {
-        Some(object) => sanitize(&object.text(secrets)).into_owned(),
-        None => sanitize_bytes(value),
+/// The part of a value that may be printed.
+#[derive(Clone, Debug)]
+pub(crate) enum Shown<'a> {
+    Nothing,
+    Bytes(&'a [u8]),
+    /// A Kubernetes object, with the bytes that encode it.
+    Object(Object<'a>, &'a [u8], Secrets),
+    /// The name of a Secret that the API server has not encoded, such as the output of `kubectl get -o json`.
+    Manifest(String),
+}
+
+impl View {
+    /// Returns the view of the values that a command was asked to print.
+    pub(crate) fn of_results(global: &Global, format: Format) -> Self {
+        match format {
+            Format::Table => Self::person(global),
+            Format::Plain if io::stdout().is_terminal() => Self::person(global),
+            Format::Plain | Format::Json | Format::Raw => Self::Exact,
+        }
+    }
+
+    /// Returns the view of the values that a command mentions on `stream`, as in a preview.
+    pub(crate) fn of_mentions(
+        global: &Global,
+        option: ShowValues,
+        stream: &impl io::IsTerminal,
+    ) -> Self {
+        let is_shown = option.show_values || global.show_secrets || stream.is_terminal();
+        if is_shown { Self::person(global) } else { Self::Hidden }
+    }
+
+    const fn person(global: &Global) -> Self {
+        Self::Person(if global.show_secrets { Secrets::Shown } else { Secrets::Masked })
+    }
+
+    pub(crate) fn show(self, value: &[u8]) -> Shown<'_> {
+        match (self, Object::of(value)) {
+            (Self::Hidden, _) => Shown::Nothing,
+            (Self::Person(secrets), Some(object)) => Shown::Object(object, value, secrets),
+            (Self::Person(Secrets::Masked), None) if let Some(name) = secret_manifest(value) => {
+                Shown::Manifest(name)
+            }
+            (Self::Person(_) | Self::Exact, _) => Shown::Bytes(value),
+        }
     }
 }
 
-/// Returns a value for a table cell.
-pub(crate) fn summary(value: &[u8]) -> String {
-    Object::of(value).map_or_else(|| cell(value), |object| cell(object.summary().as_bytes()))
+impl<'a> Shown<'a> {
+    /// Returns the stored bytes, unless any of them are withheld.
+    pub(crate) fn bytes(&self) -> Option<&'a [u8]> {
+        match *self {
+            Self::Object(object, _, Secrets::Masked) if object.is_secret() => None,
+            Self::Bytes(bytes) | Self::Object(_, bytes, _) => Some(bytes),
+            Self::Nothing | Self::Manifest(_) => None,
+        }
+    }
+
+    /// Returns the kind and the name of a Kubernetes object.
+    pub(crate) fn name(&self) -> Option<String> {
+        match self {
+            Self::Object(object, ..) => Some(object.summary()),
+            Self::Manifest(name) => Some(name.clone()),
+            Self::Nothing | Self::Bytes(_) => None,
+        }
+    }
+
+    /// Returns a field of the plain format.
+    pub(crate) fn field(&self) -> String {
+        self.bytes().map_or_else(|| escape(self.name().unwrap_or_default().as_bytes()), escape)
+    }
+
+    /// Returns a table cell.
+    pub(crate) fn cell(&self) -> String {
+        let name = self.name();
+        cell(name.as_ref().map(String::as_bytes).or(self.bytes()).unwrap_or_default())
+    }
+
+    /// Returns the whole value, which may take several lines.
+    pub(crate) fn text(&self) -> String {
+        match self {
+            Self::Nothing => String::new(),
+            Self::Bytes(bytes) => sanitize_bytes(bytes),
+            Self::Object(object, _, secrets) => sanitize(&object.text(*secrets)).into_owned(),
+            Self::Manifest(name) => format!("{}, masked; --show-secrets shows it", sanitize(name)),
+        }
+    }
+
+    /// Returns the fields or lines in which `new` differs.
+    pub(crate) fn difference(&self, new: &Self) -> Vec<Row> {
+        let mut secrets = Secrets::Shown;
+        let values = [self, new].map(|it| match *it {
+            Self::Bytes(bytes) => Some(bytes),
+            Self::Object(_, bytes, of_object) => {
+                secrets = of_object;
+                Some(bytes)
+            }
+            Self::Nothing | Self::Manifest(_) => None,
+        });
+        match values {
+            [old @ Some(_), new @ Some(_)] => kv_diff::compare(old, new, secrets),
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// Returns the name of a Secret in JSON, whatever its spacing and the order of its fields.
+fn secret_manifest(value: &[u8]) -> Option<String> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Manifest {
+        api_version: String,
+        kind: String,
+        #[serde(default)]
+        metadata: Metadata,
+    }
+    #[derive(Deserialize, Default)]
+    #[serde(default)]
+    struct Metadata {
+        namespace: String,
+        name: String,
+    }
+    let Manifest { api_version, kind, metadata } = serde_json::from_slice(value).ok()?;
+    let path = format!("{}/{}", metadata.namespace, metadata.name);
+    (api_version == "v1" && kind == "Secret").then(|| format!("Secret {}", path.trim_prefix('/')))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_form_of_a_masked_secret_has_its_data() {
+        let stored = br#"{"kind":"Secret","apiVersion":"v1","metadata":{"name":"db"},"data":{"a":"c2VjcmV0"}}"#;
+        let manifest = br#"{ "apiVersion": "v1", "data": {"a": "c2VjcmV0"}, "kind": "Secret", "metadata": {"name": "db"} }"#;
+        for value in [&stored[..], manifest] {
+            let masked = View::Person(Secrets::Masked).show(value);
+            assert_eq!([masked.field(), masked.cell()], ["Secret db"; 2]);
+            let rows = format!("{:?}", masked.difference(&Shown::Bytes(b"{}")));
+            assert!(masked.bytes().is_none() && !(masked.text() + &rows).contains("c2VjcmV0"));
+            for view in [View::Exact, View::Person(Secrets::Shown)] {
+                assert_eq!(view.show(value).bytes(), Some(value));
+            }
+        }
+    }
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
+use super::ShowValues;
 use super::files::{Reading, key_prefix};
 
 #[derive(Args, Clone, Debug)]
@@ -22,9 +23,8 @@ pub(crate) struct Apply {
     /// Only show the changes; exit code 1 if there are any.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Show the changed keys without their values, to keep secrets out of a log.
-    #[arg(long)]
-    pub(crate) hide_values: bool,
+    #[command(flatten)]
+    pub(crate) values: ShowValues,
     /// How to read the keys of the file; required if they seem to include the prefix.
     #[arg(long, value_name = "FORM")]
     pub(crate) keys: Option<KeyForm>,

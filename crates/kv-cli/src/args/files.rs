@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use kv_backup::{BackupError, Keys};
 
-use super::{At, Stale, duration};
+use super::{At, ShowValues, Stale, duration};
 
 #[derive(Args, Debug)]
 pub(crate) struct Import {
@@ -20,6 +20,8 @@ pub(crate) struct Import {
     /// Only show the keys that would be created or changed; exit code 1 if there are any.
     #[arg(long, conflicts_with_all = ["from_etcd", "from_etcd_snapshot"])]
     pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) values: ShowValues,
     /// Number of concurrent writes.
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(crate) concurrency: u32,

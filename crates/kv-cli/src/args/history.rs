@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use super::ShowValues;
 use super::files::Identities;
 use crate::time::{When, end_point, point};
 
@@ -113,6 +114,8 @@ pub(crate) struct Revert {
     /// Only show the changes.
     #[arg(long)]
     pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) values: ShowValues,
     /// Use several transactions, for more changes than fit into one. Readers may see a partial result.
     #[arg(long)]
     pub(crate) in_batches: bool,

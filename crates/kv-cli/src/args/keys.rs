@@ -43,6 +43,15 @@ pub(crate) struct Put {
     /// Also print the previous value.
     #[arg(long)]
     pub(crate) prev: bool,
+    #[command(flatten)]
+    pub(crate) values: ShowValues,
+}
+
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub(crate) struct ShowValues {
+    /// Show values in previews and messages even if those do not go to a terminal.
+    #[arg(long)]
+    pub(crate) show_values: bool,
 }
 
 #[derive(Args, Debug)]

@@ -47,7 +47,7 @@ pub(crate) use self::files::{
 };
 pub(crate) use self::global::{Format, Global};
 pub(crate) use self::history::{At, Diff, Filters, FromBackup, Log, Revert};
-pub(crate) use self::keys::{Bounds, Del, Du, Get, Put, Range, Stale};
+pub(crate) use self::keys::{Bounds, Del, Du, Get, Put, Range, ShowValues, Stale};
 pub(crate) use self::limits::{Clients, Events, LimitSubject, Limits, SetLimits};
 pub(crate) use self::setup::Setup;
 pub(crate) use self::tls::{NodeName, Tls};

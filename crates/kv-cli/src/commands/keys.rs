@@ -17,12 +17,12 @@ use super::{
     builder, bytes, client, connect, consistency, history::History, prefix_range, range,
     revision_at, revision_of,
 };
-use crate::args::{Del, Format, Get, Global, Put};
+use crate::args::{Del, Format, Get, Global, Put, ShowValues};
 use crate::ask;
 use crate::failure::Failure;
-use crate::output::{Output, cell, escape, narrate};
+use crate::output::{Output, escape, narrate};
 use crate::progress::waiting;
-use crate::{time::When, value};
+use crate::{time::When, value::View};
 
 /// The default timeout for counting and deleting a prefix, which may have millions of keys.
 const PREFIX_TIMEOUT: Duration = Duration::from_secs(300);
@@ -72,10 +72,16 @@ pub(crate) async fn put(global: &Global, put: Put) -> Result<(), Failure> {
         (false, None, Some(expected)) => operation.if_value(bytes(expected)),
         (false, None, None) => {
             let written = operation.await.map_err(Failure::Write)?;
-            return print_written(&mut output, &written, put.prev);
+            return print_written(global, &mut output, &written, put.prev);
         }
     };
-    print_conditional(&mut output, conditional.await.map_err(Failure::Write)?, put.prev)
+    print_conditional(
+        global,
+        &mut output,
+        conditional.await.map_err(Failure::Write)?,
+        put.prev,
+        put.values,
+    )
 }
 
 /// Returns a key as it was at a point in the history.
@@ -118,20 +124,32 @@ fn read_value(name: &str, mut reader: impl io::Read) -> Result<Bytes, Failure> {
 }
 
 pub(super) fn print_conditional(
+    global: &Global,
     output: &mut Output,
     done: Conditional<Written>,
     previous: bool,
+    values: ShowValues,
 ) -> Result<(), Failure> {
     match done {
-        Conditional::Applied(written) => print_written(output, &written, previous),
+        Conditional::Applied(written) => print_written(global, output, &written, previous),
         Conditional::Refused { current, .. } => {
-            print_refused(output, current.as_ref())?;
+            print_refused(
+                output,
+                View::of_mentions(global, values, &io::stderr()),
+                current.as_ref(),
+            )?;
             Err(Failure::No)
         }
     }
 }
 
-fn print_written(output: &mut Output, written: &Written, previous: bool) -> Result<(), Failure> {
+fn print_written(
+    global: &Global,
+    output: &mut Output,
+    written: &Written,
+    previous: bool,
+) -> Result<(), Failure> {
+    let view = View::of_results(global, output.format());
     match output.format() {
         Format::Json => {
             let object = Object::new().with("revision", written.revision);
@@ -144,7 +162,7 @@ fn print_written(output: &mut Output, written: &Written, previous: bool) -> Resu
         }
         Format::Plain | Format::Raw => match &written.previous {
             Some(old) if previous => {
-                output.line(&format!("{}\t{}", written.revision, escape(&old.value)))?;
+                output.line(&format!("{}\t{}", written.revision, view.show(&old.value).field()))?;
             }
             Some(_) | None => output.line(&written.revision.to_string())?,
         },
@@ -152,7 +170,9 @@ fn print_written(output: &mut Output, written: &Written, previous: bool) -> Resu
             output.line(&format!("stored at revision {}", written.revision))?;
             if previous {
                 match &written.previous {
-                    Some(old) => output.line(&format!("previous value: {}", cell(&old.value)))?,
+                    Some(old) => {
+                        output.line(&format!("previous value: {}", view.show(&old.value).cell()))?
+                    }
                     None => output.line("the key did not exist")?,
                 }
             }
@@ -161,7 +181,11 @@ fn print_written(output: &mut Output, written: &Written, previous: bool) -> Resu
     output.flush()
 }
 
-fn print_refused(output: &mut Output, current: Option<&KeyValue>) -> Result<(), Failure> {
+fn print_refused(
+    output: &mut Output,
+    view: View,
+    current: Option<&KeyValue>,
+) -> Result<(), Failure> {
     if output.format() == Format::Json {
         let object = Object::new()
             .with("applied", false)
@@ -170,9 +194,15 @@ fn print_refused(output: &mut Output, current: Option<&KeyValue>) -> Result<(), 
         return output.flush();
     }
     narrate(&match current {
+        Some(current) if view == View::Hidden => {
+            format!(
+                "condition did not hold: the key was changed at revision {}",
+                current.mod_revision
+            )
+        }
         Some(current) => format!(
             "condition did not hold: the key holds {} (changed at revision {})",
-            cell(&current.value),
+            view.show(&current.value).cell(),
             current.mod_revision
         ),
         None => "condition did not hold: no such key".to_owned(),
@@ -203,17 +233,16 @@ pub(crate) async fn get(global: &Global, get: &Get) -> Result<(), Failure> {
         }
     };
     if all.len() > 1 {
-        return print_several(&mut Output::new(global.output)?, all);
+        return print_several(global, &mut Output::new(global.output)?, all);
     }
     let Some(found) = all.pop().flatten() else {
         report_missing("no such key");
         return Err(Failure::No);
     };
     let mut output = Output::with_format(global.output.unwrap_or(Format::Plain));
+    let view = View::of_results(global, output.format());
     match output.format() {
-        Format::Plain if io::stdout().is_terminal() => {
-            output.line(&value::text(&found.value, value::secrets(global)))?
-        }
+        Format::Plain if view != View::Exact => output.line(&view.show(&found.value).text())?,
         Format::Plain => {
             output.bytes(&found.value)?;
             output.bytes(b"\n")?;
@@ -222,7 +251,7 @@ pub(crate) async fn get(global: &Global, get: &Get) -> Result<(), Failure> {
         Format::Json => {
             output.line(&item(&found, false).with("revision", revision).to_line())?;
         }
-        Format::Table => output.table(&range::HEADER, vec![range::row(&found)])?,
+        Format::Table => output.table(&range::HEADER, vec![range::row(view, &found)])?,
     }
     output.flush()
 }
@@ -243,17 +272,24 @@ async fn read_keys(
 }
 
 /// Prints several keys like a range, in the requested order.
-fn print_several(output: &mut Output, all: Vec<Option<KeyValue>>) -> Result<(), Failure> {
+fn print_several(
+    global: &Global,
+    output: &mut Output,
+    all: Vec<Option<KeyValue>>,
+) -> Result<(), Failure> {
     let missing = all.iter().filter(|found| found.is_none()).count();
     let found = all.iter().flatten();
+    let view = View::of_results(global, output.format());
     match output.format() {
         Format::Json => {
             found.map(|it| item(it, false).to_line()).try_for_each(|it| output.line(&it))?
         }
         Format::Plain | Format::Raw => {
-            found.map(range::plain).try_for_each(|it| output.line(&it))?
+            found.map(|it| range::plain(view, it)).try_for_each(|it| output.line(&it))?
         }
-        Format::Table => output.table(&range::HEADER, found.map(range::row).collect())?,
+        Format::Table => {
+            output.table(&range::HEADER, found.map(|it| range::row(view, it)).collect())?
+        }
     }
     output.flush()?;
     if missing > 0 {

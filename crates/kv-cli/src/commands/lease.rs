@@ -7,7 +7,7 @@ use kv_types::LeaseStatus;
 
 use super::client;
 use super::keys::print_conditional;
-use crate::args::{Format, Global, Lease};
+use crate::args::{Format, Global, Lease, ShowValues};
 use crate::failure::Failure;
 use crate::output::Output;
 
@@ -41,7 +41,7 @@ pub(crate) async fn lease(global: &Global, args: Lease) -> Result<(), Failure> {
         }
         Lease::Attach { id, key } => {
             let attached = kv.attach(super::bytes(key), id).await.map_err(Failure::Write)?;
-            return print_conditional(&mut output, attached, false);
+            return print_conditional(global, &mut output, attached, false, ShowValues::default());
         }
         Lease::Revoke { id } => {
             let deleted = kv.revoke_lease(id).await.map_err(Failure::Write)?;

@@ -9,23 +9,25 @@ use crate::args::{Format, Global, Range};
 use crate::failure::Failure;
 use crate::output::{LongTable, Output, escape, key_cell};
 use crate::progress::{Progress, SHOWN_EVERY};
+use crate::value::View;
 
 /// The table header for keys with values.
 pub(super) const HEADER: [&str; 4] = ["key", "value", "revision", "version"];
 
 /// Returns the table row for a key.
-pub(super) fn row(found: &KeyValue) -> Vec<String> {
+pub(super) fn row(view: View, found: &KeyValue) -> Vec<String> {
     let numbers = [found.mod_revision, found.version].map(|number| number.to_string());
-    [key_cell(&found.key), crate::value::summary(&found.value)].into_iter().chain(numbers).collect()
+    [key_cell(&found.key), view.show(&found.value).cell()].into_iter().chain(numbers).collect()
 }
 
 /// Formats a key and its value in the plain format.
-pub(super) fn plain(found: &KeyValue) -> String {
-    format!("{}\t{}", escape(&found.key), escape(&found.value))
+pub(super) fn plain(view: View, found: &KeyValue) -> String {
+    format!("{}\t{}", escape(&found.key), view.show(&found.value).field())
 }
 
 pub(crate) async fn range(global: &Global, args: Range) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
+    let view = View::of_results(global, output.format());
     let kv = client(global)?;
     let consistency = consistency(&args.stale);
     let range = bounds_range(args.bounds)?;
@@ -76,9 +78,9 @@ pub(crate) async fn range(global: &Global, args: Range) -> Result<(), Failure> {
         match output.format() {
             Format::Json => output.line(&item(&found, args.keys_only).to_line())?,
             Format::Plain | Format::Raw if args.keys_only => output.line(&escape(&found.key))?,
-            Format::Plain | Format::Raw => output.line(&plain(&found))?,
+            Format::Plain | Format::Raw => output.line(&plain(view, &found))?,
             Format::Table => {
-                let mut row = row(&found);
+                let mut row = row(view, &found);
                 if args.keys_only {
                     row.remove(1);
                 }

@@ -17,7 +17,8 @@ use super::client;
 use crate::args::{Format, Global};
 use crate::failure::Failure;
 use crate::json::continuation;
-use crate::output::{Output, cell, escape};
+use crate::output::{Output, escape};
+use crate::value::View;
 
 /// The maximum input size: the largest transaction in its most verbose encoding.
 const TEXT_BYTES_MAX: u64 = 100 << 20;
@@ -46,11 +47,12 @@ pub(crate) async fn txn(global: &Global, file: Option<PathBuf>) -> Result<(), Fa
     let transaction = client(global)?.txn().when(when).then(then).otherwise(otherwise);
     let transaction = if in_order { transaction.in_order() } else { transaction };
     let done = transaction.commit().await.map_err(Failure::Write)?;
+    let view = View::of_results(global, output.format());
     match output.format() {
         Format::Json => output.line(&committed(&done).to_line())?,
         // Only the table format truncates values.
-        Format::Plain | Format::Raw => print(&mut output, &done, escape)?,
-        Format::Table => print(&mut output, &done, cell)?,
+        Format::Plain | Format::Raw => print(&mut output, &done, &|it| view.show(it).field())?,
+        Format::Table => print(&mut output, &done, &|it| view.show(it).cell())?,
     }
     output.flush()?;
     if done.succeeded { Ok(()) } else { Err(Failure::No) }
@@ -95,7 +97,11 @@ fn committed(done: &Committed) -> Object {
         .with_list("results", results.collect())
 }
 
-fn print(output: &mut Output, done: &Committed, value: fn(&[u8]) -> String) -> Result<(), Failure> {
+fn print(
+    output: &mut Output,
+    done: &Committed,
+    value: &dyn Fn(&[u8]) -> String,
+) -> Result<(), Failure> {
     let happened = if done.succeeded { "then" } else { "else" };
     output.line(&format!("{happened}\t{}", done.revision))?;
     for result in &done.results {
@@ -142,7 +148,8 @@ fn from_lines(text: &[u8]) -> Result<Parsed, String> {
                 parsed.in_order = true;
                 Ok(())
             }
-            (other, _rest) => Err(format!("expected `if`, `then` or `else`, not {other:?}")),
+            // The line may be the rest of a value, so it is not quoted.
+            _ => Err("expected `if`, `then` or `else`".to_owned()),
         };
         taken.map_err(|error| format!("line {number}: {error}"))?;
     }

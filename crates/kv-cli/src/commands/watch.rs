@@ -16,9 +16,11 @@ use super::{bytes, client, prefix_range};
 use crate::args::{Format, Global, Watch};
 use crate::failure::Failure;
 use crate::output::{Output, escape, narrate, output_closed};
+use crate::value::View;
 
 pub(crate) async fn watch(global: &Global, args: Watch) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
+    let view = View::of_results(global, output.format());
     let range = match args.key {
         Some(key) => only(bytes(key)),
         None => prefix_range(args.prefix.as_deref()),
@@ -56,14 +58,20 @@ pub(crate) async fn watch(global: &Global, args: Watch) -> Result<(), Failure> {
         match event.map_err(Failure::Read)? {
             WatchEvent::State { revision, items } => {
                 for found in items {
-                    emit_change(&mut output, args.exec.as_ref(), &as_change(found), args.prev)
-                        .await?;
+                    emit_change(
+                        &mut output,
+                        view,
+                        args.exec.as_ref(),
+                        &as_change(found),
+                        args.prev,
+                    )
+                    .await?;
                 }
                 progress(&mut output, revision, !started)?;
             }
             WatchEvent::Changes { changes, .. } => {
                 for change in changes {
-                    emit_change(&mut output, args.exec.as_ref(), &change, args.prev).await?;
+                    emit_change(&mut output, view, args.exec.as_ref(), &change, args.prev).await?;
                 }
             }
             WatchEvent::Progress { revision } => progress(&mut output, revision, !started)?,
@@ -92,6 +100,7 @@ fn progress(output: &mut Output, revision: u64, is_first: bool) -> Result<(), Fa
 /// Prints a change, or passes it to the `exec` command.
 async fn emit_change(
     output: &mut Output,
+    view: View,
     exec: Option<&OsString>,
     change: &Change,
     previous: bool,
@@ -100,17 +109,18 @@ async fn emit_change(
         output.flush()?;
         return run(command, change).await;
     }
-    print_change(output, change, previous)
+    print_change(output, view, change, previous)
 }
 
 pub(super) fn print_change(
     output: &mut Output,
+    view: View,
     change: &Change,
     previous: bool,
 ) -> Result<(), Failure> {
     output.line(&match output.format() {
         Format::Json => change_object(change, previous).to_line(),
-        Format::Plain | Format::Raw | Format::Table => change_line(change, previous),
+        Format::Plain | Format::Raw | Format::Table => change_line(view, change, previous),
     })
 }
 
@@ -131,17 +141,19 @@ pub(super) fn change_object(change: &Change, previous: bool) -> Object {
     object.with_object("previous", change.previous.as_ref().map(|before| item(before, false)))
 }
 
-pub(super) fn change_line(change: &Change, previous: bool) -> String {
+pub(super) fn change_line(view: View, change: &Change, previous: bool) -> String {
     let before = change.previous.as_ref().filter(|_| previous);
     let mut line = format!("{}\t{}\t{}", kind_of(change), change.revision, escape(&change.key));
     // The previous value has a fixed column, even after a delete.
     if change.now.is_some() || before.is_some() {
         line.push('\t');
-        line.push_str(&change.now.as_ref().map_or_else(String::new, |now| escape(&now.value)));
+        line.push_str(
+            &change.now.as_ref().map_or_else(String::new, |now| view.show(&now.value).field()),
+        );
     }
     if let Some(before) = before {
         line.push('\t');
-        line.push_str(&escape(&before.value));
+        line.push_str(&view.show(&before.value).field());
     }
     line
 }

@@ -10,6 +10,7 @@
 //! 2. Nothing is dropped silently: data that is not imported causes a warning or an error. Revisions and versions are
 //!    exempt, since the store assigns its own.
 //! 3. If the start of a file can be read in two ways, nothing is imported, and the error names the option that decides.
+//! 4. Messages quote names, but never a value or a line, which may hold a secret.
 
 mod comments;
 mod csv;

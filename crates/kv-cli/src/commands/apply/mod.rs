@@ -17,10 +17,10 @@ pub(super) use self::file::Size;
 use self::plan::Plan;
 use super::client;
 use crate::args::{Apply, Format, Global};
+use crate::ask;
 use crate::changes::Preview;
 use crate::failure::Failure;
 use crate::output::{Output, escape, narrate};
-use crate::{ask, value};
 
 /// Shows the changes, asks for confirmation, and applies them.
 pub(crate) async fn apply(global: &Global, args: Apply) -> Result<(), Failure> {
@@ -32,7 +32,7 @@ pub(crate) async fn apply(global: &Global, args: Apply) -> Result<(), Failure> {
     let wanted = load.await.map_err(|error| Failure::io("the file", error.into()))??;
     let kv = client(global)?;
     key_form::check(&kv, &args, &wanted).await?;
-    let preview = Preview::new(&mut output, value::secrets(global));
+    let preview = Preview::new(&mut output, global, args.values);
     let plan = Plan::new(&kv, &args, wanted, preview).await.map_err(Failure::unfinished)?;
     for step in plan.updated.iter().chain(&plan.unchanged).filter(|it| it.lease != 0) {
         narrate(&format!("warning: {} has a lease, and will expire with it", escape(&step.key)));

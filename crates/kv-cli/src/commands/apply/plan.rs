@@ -143,11 +143,7 @@ impl Plan {
                     SPLIT_HINT,
                 )));
             }
-            if args.hide_values {
-                preview.push(action, key, None, None)?;
-            } else {
-                preview.push(action, key, current, value.as_deref().map(|value| (value, lease)))?;
-            }
+            preview.push(action, key, current, value.as_deref().map(|value| (value, lease)))?;
         }
         // A copy, since a stored key shares its buffer with many values.
         let key = Bytes::copy_from_slice(key);

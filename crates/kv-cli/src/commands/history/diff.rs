@@ -13,7 +13,7 @@ use crate::commands::watch::{kind_of, print_change};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::progress::Progress;
-use crate::value;
+use crate::value::View;
 
 const HEADER: [&str; 5] = ["change", "revision", "key", "old value", "new value"];
 
@@ -51,7 +51,8 @@ pub(crate) async fn diff(global: &Global, args: &Diff) -> Result<(), Failure> {
     // A watch could supply the old values, but not those of a large delete, which exceed the size of a response.
     let keys: Vec<_> = changed.keys().map(|key| (&**key, from)).collect();
     let (mut before, mut differs) = (history.values(&keys).await?, false);
-    let mut table = ChangeTable::new(&HEADER, value::secrets(global));
+    let view = View::of_results(global, output.format());
+    let mut table = ChangeTable::new(&HEADER, view);
     for (index, change) in changed.into_values().enumerate() {
         let (previous, value) = (before.get(index)?, |it: &KeyValue| it.value.clone());
         if previous.as_ref().map(value) != change.now.as_ref().map(value) {
@@ -65,7 +66,7 @@ pub(crate) async fn diff(global: &Global, args: &Diff) -> Result<(), Failure> {
                     table.push(&mut output, cells, &change.key, values)?;
                 }
                 Format::Plain | Format::Json | Format::Raw => {
-                    print_change(&mut output, &change, true)?
+                    print_change(&mut output, view, &change, true)?
                 }
             }
         }

@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::output::{Output, escape, narrate};
 use crate::progress::Progress;
 use crate::time::{When, format_time, format_utc};
-use crate::value;
+use crate::value::View;
 
 const HEADER: [&str; 6] = ["revision", "time", "user", "change", "key", "value"];
 
@@ -22,15 +22,18 @@ pub(crate) async fn log(global: &Global, args: &Log) -> Result<(), Failure> {
     let Log { key, prefix, since, until, filters, backup, long } = args;
     let history = History::open(global, backup).await?;
     let selection = Selection::new(key.as_deref(), prefix.as_deref(), filters);
+    let output = Output::new(global.output)?;
+    let view = View::of_results(global, output.format());
     let mut printer = Printer {
-        output: Output::new(global.output)?,
+        output,
+        view,
         // Scripts rely on the columns of a bare `log KEY`.
         is_long: *long
             || key.is_none()
             || since.is_some()
             || until.is_some()
             || selection.has_author(),
-        table: ChangeTable::new(&HEADER, value::secrets(global)),
+        table: ChangeTable::new(&HEADER, view),
         has_printed: false,
     };
     let format = printer.output.format();
@@ -109,6 +112,7 @@ pub(super) async fn start(history: &History, since: When, oldest: u64) -> Result
 
 struct Printer {
     output: Output,
+    view: View,
     is_long: bool,
     table: ChangeTable,
     has_printed: bool,
@@ -138,9 +142,10 @@ impl Printer {
             }
             Format::Plain | Format::Raw if self.is_long => {
                 let time = time.map_or_else(dash, format_time);
-                self.output.line(&format!("{time}\t{name}\t{}", change_line(change, false)))
+                self.output
+                    .line(&format!("{time}\t{name}\t{}", change_line(self.view, change, false)))
             }
-            Format::Plain | Format::Raw => self.output.line(&change_line(change, false)),
+            Format::Plain | Format::Raw => self.output.line(&change_line(self.view, change, false)),
             Format::Table => {
                 let cells = vec![
                     change.revision.to_string(),

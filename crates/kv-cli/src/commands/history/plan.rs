@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_backup::{continuous::Values, lease_ttls};
 use kv_client_core::{Client, ErrorKind, Stamp, transaction as txn};
-use kv_kubernetes::{Secrets, is_being_deleted};
+use kv_kubernetes::is_being_deleted;
 use kv_types::{
     Change, KeyValue,
     revert::{self, Verdict},
@@ -21,7 +21,7 @@ use super::source::{History, READS_MAX, Stamps, read};
 use super::splits::{Fate, warn_about_splits};
 use crate::changes::Preview;
 use crate::failure::Failure;
-use crate::output::{Output, escape, narrate};
+use crate::output::{escape, narrate};
 use crate::progress::Progress;
 
 /// The number of objects in deletion that are named.
@@ -105,18 +105,13 @@ pub(super) async fn plan(
     history: &History,
     selection: &Selection,
     period: Period,
-    output: &mut Output,
-    secrets: Secrets,
+    preview: Preview<'_>,
 ) -> Result<Plan, Failure> {
     let damaged = Vec::from_iter(survey(history, selection, period).await?);
     let mut old =
         history.values(&Vec::from_iter(damaged.iter().map(|(key, it)| (&**key, it.good)))).await?;
-    let mut planner = Planner {
-        kv,
-        preview: Preview::new(output, secrets),
-        leases: BTreeMap::new(),
-        exceptions: Exceptions::default(),
-    };
+    let mut planner =
+        Planner { kv, preview, leases: BTreeMap::new(), exceptions: Exceptions::default() };
     let (mut steps, mut fates) = (Vec::new(), Vec::with_capacity(damaged.len()));
     for (first, part) in (0..).step_by(READS_MAX).zip(damaged.chunks(READS_MAX)) {
         let now = part.iter().map(|(key, damage)| async move {

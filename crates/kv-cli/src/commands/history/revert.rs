@@ -15,6 +15,7 @@ use super::selection::Selection;
 use super::source::History;
 use crate::args::{Format, Global, Revert};
 use crate::ask;
+use crate::changes::Preview;
 use crate::commands::client;
 use crate::failure::Failure;
 use crate::output::{Output, narrate};
@@ -43,8 +44,8 @@ pub(crate) async fn revert(global: &Global, args: &Revert) -> Result<(), Failure
             (period(&history, &selection, args).await?, selection)
         }
     };
-    let mut plan =
-        plan(&kv, &history, &selection, period, &mut output, crate::value::secrets(global)).await?;
+    let preview = Preview::new(&mut output, global, args.values);
+    let mut plan = plan(&kv, &history, &selection, period, preview).await?;
     let to = period.after;
     if plan.len() == 0 {
         let since = if args.to.is_some() { to } else { to + 1 };

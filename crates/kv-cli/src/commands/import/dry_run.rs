@@ -6,12 +6,11 @@ use std::mem;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_jsonl::Object;
-use kv_kubernetes::Secrets;
 use kv_units::counted;
 use tokio::sync::mpsc;
 
 use super::{BYTES_AHEAD, Message, Run, report_leased};
-use crate::args::Format;
+use crate::args::{Format, Global, ShowValues};
 use crate::changes::Preview;
 use crate::failure::Failure;
 use crate::output::{Output, narrate};
@@ -33,9 +32,10 @@ impl Run {
         &mut self,
         mut lines: mpsc::Receiver<Message>,
         output: &mut Output,
-        secrets: Secrets,
+        global: &Global,
+        values: ShowValues,
     ) -> Result<(), Failure> {
-        let mut preview = Preview::new(output, secrets);
+        let mut preview = Preview::new(output, global, values);
         let (mut batch, mut bytes, mut totals) = (BTreeMap::new(), 0, Totals::default());
         while let Some(message) = lines.recv().await {
             let Some(line) = self.receive(message)? else { continue };

@@ -109,8 +109,10 @@ pub(crate) async fn import(global: &Global, args: Import) -> Result<(), Failure>
         queued: 0,
     };
     if args.dry_run {
-        let secrets = crate::value::secrets(global);
-        return run.dry_run(lines, &mut output, secrets).await.map_err(Failure::unfinished);
+        return run
+            .dry_run(lines, &mut output, global, args.values)
+            .await
+            .map_err(Failure::unfinished);
     }
     let progress = Progress::new(size);
     let ended = run.work(lines, &progress, &bytes_read).await;

@@ -81,7 +81,7 @@ impl Wanted {
 
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let wanted: Self = serde_json::from_str(text.trim_start_matches('\u{feff}'))
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| without_value(&error))?;
         if let Some(to) = wanted.restore.as_ref().and_then(|it| it.to.as_deref()) {
             nonzero_point(to).map_err(|problem| format!("restore.to: {problem}"))?;
         }
@@ -95,6 +95,15 @@ impl Wanted {
             return Err("no user has the role root: list one in the file".to_owned());
         }
         Ok(wanted)
+    }
+}
+
+/// Describes an error without the string that the parser has found, which may be a misplaced password.
+fn without_value(error: &serde_json::Error) -> String {
+    let text = error.to_string();
+    match text.split_once('"').zip(text.rsplit_once('"')) {
+        Some(((before, _), (_, after))) => format!("{}{after}", before.trim_end()),
+        None => text,
     }
 }
 
@@ -113,6 +122,7 @@ mod tests {
             (r#"{"user": {}}"#, "unknown field `user`"),
             (r#"{"users": {"a": {"password": "x"}}}"#, "unknown field `password`"),
             (r#"{"users": {"a": {"roles": ["reader"]}}}"#, "no user has the role root"),
+            (r#"{"users": {"a": "hunter2"}}"#, "invalid type: string, expected"),
             (r#"{"roles": {"a": {}}}"#, "no user has the role root"),
             (r#"{"roles": {"reader": {}}}"#, "the role reader is built in"),
             (r#"{"restore": {"from": "a", "to": "0"}}"#, "restore.to: revisions start at 1"),

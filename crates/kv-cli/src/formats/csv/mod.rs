@@ -9,7 +9,7 @@ mod rows;
 use self::columns::Columns;
 use self::rows::{Row, Rows};
 use super::input::Input;
-use super::sink::{Invalid, Place, Sink, Stop, excerpt};
+use super::sink::{Invalid, Place, Sink, Stop};
 use crate::args::CsvOptions;
 
 /// The delimiters that are detected.
@@ -28,7 +28,7 @@ pub(super) fn read(
     } else if options.no_header {
         delimiter_of_pairs(head, &candidates)?
     } else {
-        delimiter_of_header(head, &candidates, options).ok_or_else(|| no_header(head, options))?
+        delimiter_of_header(head, &candidates, options).ok_or_else(|| no_header(options))?
     };
     let mut columns = options.no_header.then_some(Columns::WITHOUT_HEADER);
     let mut rows = Rows::new(input.into_reader(), delimiter);
@@ -67,8 +67,7 @@ pub(super) fn read(
         }
         columns = Columns::from_header(&row, options)?;
         if columns.is_none() {
-            let text = format!("skipped {:?}, which precedes the header", row.excerpt(delimiter));
-            sink.warn(place, &text)?;
+            sink.warn(place, "skipped the text that precedes the header")?;
         }
     }
     Ok(())
@@ -80,8 +79,7 @@ fn skip_text(row: &Row, sink: &mut Sink<'_>) -> Result<(), Stop> {
         let fix = "keep one table in the file, without blank lines between its rows";
         return Err(Stop::at(row.line, "the table has ended, but more rows may follow", fix));
     }
-    let text = format!("skipped {:?}, which follows the table", row.excerpt(b'|'));
-    sink.warn(Place::line(row.line), &text)
+    sink.warn(Place::line(row.line), "skipped the text that follows the table")
 }
 
 /// Returns whether `head` has a header with the default column names.
@@ -132,17 +130,11 @@ fn delimiter_of_pairs(head: &[u8], candidates: &[u8]) -> Result<u8, Stop> {
     }
 }
 
-fn no_header(head: &[u8], options: &CsvOptions) -> Stop {
+fn no_header(options: &CsvOptions) -> Stop {
     let key = options.key_column.as_deref().unwrap_or("key");
     let value = options.value_column.as_deref().unwrap_or("value");
-    let text = String::from_utf8_lossy(head);
-    let mut lines = text.trim_start().split(['\r', '\n']).filter(|line| !line.is_empty());
-    let first = lines.nth(usize::from(declared_delimiter(head).is_some())).unwrap_or_default();
     Stop::file(
-        format!(
-            "found no CSV header with the columns {key:?} and {value:?}; the first row is {:?}",
-            excerpt(first)
-        ),
+        format!("found no CSV header with the columns {key:?} and {value:?}"),
         "name the columns with --key-column and --value-column, or pass --no-header if the first row is data",
     )
 }

@@ -8,7 +8,7 @@ use std::io::{self, Read};
 
 use csv::{ByteRecord, ReaderBuilder};
 
-use crate::formats::sink::{Stop, excerpt};
+use crate::formats::sink::Stop;
 
 /// The longest row in bytes. It fits the largest value, even if that consists of quotes, which are doubled.
 const ROW_BYTES_MAX: usize = 33 << 20;
@@ -33,11 +33,6 @@ impl Row {
         text.contains(&b'-')
             && text.iter().all(|byte| b"-:+ \t".contains(byte))
             && self.quoted.as_ref().is_some_and(|it| !it.contains(&true))
-    }
-
-    /// Returns the start of the row, for a message.
-    pub(super) fn excerpt(&self, delimiter: u8) -> String {
-        excerpt(&String::from_utf8_lossy(&Vec::from_iter(&self.cells).join(&delimiter)))
     }
 }
 

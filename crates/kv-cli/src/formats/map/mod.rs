@@ -1,7 +1,7 @@
 //! Configuration files: maps of names to values, in JSON, YAML, TOML, `.env` or `.properties` syntax.
 //!
 //! Half a configuration is worse than none, so a file is checked before any of it is emitted. JSON is streamed, and only its
-//! start is checked. Messages quote names but never values, which may be secrets.
+//! start is checked.
 
 mod env;
 mod json;

@@ -116,7 +116,7 @@ fn spreadsheet_variants_read_identically() {
 
 #[test]
 fn csv_options_choose_the_layout() {
-    check("-", "a,1\n", &[], &["error: found no CSV header…\"a,1\"…--no-header"]);
+    check("-", "a,1\n", &[], &["error: found no CSV header…\"value\"; name…--no-header"]);
     check("- --no-header", "a;1,5\nb;2\n", &["a=1,5", "b=2"], &[]);
     check("- --no-header", "a;1,5\n", &[], &["error…--delimiter"]);
     check("- --no-header --delimiter ;", "a;1,5\n", &["a=1,5"], &[]);
@@ -130,7 +130,7 @@ fn csv_options_choose_the_layout() {
 #[test]
 fn csv_reports_what_it_leaves_out() {
     let titled = "[Settings], March\n\nkey;value\na;1\n";
-    check("-", titled, &["a=1"], &["warning line 1…[Settings], March…precedes the header"]);
+    check("-", titled, &["a=1"], &["warning line 1: skipped the text that precedes the header"]);
     let extra = ",key,value,TTL\n,a,1,\n0,b,2,60\n1,c,3,60\n";
     let pairs = ["a=1", "b=2", "c=3"];
     check("-", extra, &pairs, &["line 3…--ignore 1", "line 3…\"ttl\"…not expire…--ignore ttl"]);
@@ -302,7 +302,7 @@ fn rule_of_a_table_is_no_key() {
 fn markdown_table_is_read_as_it_is_shown() {
     let text = "# Flags\n\n| key | value |\n|---|---|\n| `a` | `1` |\n| b | \"2\" |\n| c | `x` or `y` |\n\n## Notes\n";
     let pairs = ["a=1", "b=\"2\"", "c=`x` or `y`"];
-    check("t.md", text, &pairs, &["line 1: skipped", "line 9: skipped \"## Notes\""]);
+    check("t.md", text, &pairs, &["line 1: skipped", "line 9: skipped the text"]);
     check("-", "|key|value|\n|-|-|\n| a | `1` |\n", &["a=1"], &[]);
     check("-", "key|value\n-|-\na|1\nlost\n", &["a=1"], &["invalid line 4"]);
     for rest in ["team|phone\n-|-\nops|5\n", "\"A note\n\nb|2\n"] {
