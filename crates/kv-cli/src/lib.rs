@@ -37,17 +37,13 @@ use clap::error::ErrorKind as UsageKind;
 
 pub use crate::formats::parses_as_import;
 
-use std::io::IsTerminal as _;
-
 use crate::args::{Backup, Command, Format};
 use crate::failure::{Failure, Report};
 use crate::output::{narrate, print_error};
 
 /// Runs the program with the process's own arguments and environment.
 pub fn main() -> ExitCode {
-    let is_typed = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
-    let parse = if is_typed { args::parse_typed } else { args::parse };
-    let cli = match parse(std::env::args_os().collect()) {
+    let cli = match args::parse(std::env::args_os().collect()) {
         Ok(cli) => cli,
         Err(error) => return usage(&error),
     };

@@ -94,9 +94,12 @@ pub(crate) struct RolePermission {
 pub(crate) struct PermissionArgs {
     /// Kind of permission.
     pub(crate) what: PermissionKind,
-    /// Key prefix, for read and write only; '' for all keys.
-    #[arg(value_name = "PREFIX", required_if_eq_any([("what", "read"), ("what", "write")]))]
+    /// Key prefix, such as app/ or 'app/*'; for read and write only.
+    #[arg(value_name = "PREFIX")]
     pub(crate) keys: Option<OsString>,
+    /// Every key in the store, instead of a prefix.
+    #[arg(long, conflicts_with = "keys")]
+    pub(crate) all: bool,
     /// Match only the key PREFIX itself.
     #[arg(long, requires = "keys")]
     pub(crate) exact: bool,

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 
 use super::ShowValues;
-use super::files::{Reading, key_prefix};
+use super::files::Reading;
+use super::prefix::key_prefix;
 
 #[derive(Args, Clone, Debug)]
 // `apply` rejects this option, and explains why.

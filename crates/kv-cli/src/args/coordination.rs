@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::duration;
+use super::prefix::{Prefix, not_empty};
 use crate::time::{When, nonzero_point};
 
 #[derive(Args, Debug)]
@@ -15,7 +16,7 @@ pub(crate) struct Watch {
     pub(crate) key: Option<OsString>,
     /// Watch all keys that start with P; '' for every key.
     #[arg(long, value_name = "P")]
-    pub(crate) prefix: Option<OsString>,
+    pub(crate) prefix: Option<Prefix>,
     /// Start with the changes of a revision, or at a time such as 09:10 or 2h (ago).
     #[arg(long, visible_alias = "from-revision", value_name = "WHEN", conflicts_with = "initial", value_parser = nonzero_point)]
     pub(crate) since: Option<When>,
@@ -27,7 +28,7 @@ pub(crate) struct Watch {
     pub(crate) prev: bool,
     /// Run CMD with `sh -c` for each change instead of printing it. It gets `KV_EVENT` (put or delete), `KV_KEY` and
     /// `KV_REVISION` in its environment, and the value on standard input.
-    #[arg(long, value_name = "CMD")]
+    #[arg(long, value_name = "CMD", value_parser = not_empty())]
     pub(crate) exec: Option<OsString>,
 }
 
@@ -67,13 +68,13 @@ pub(crate) enum Lease {
 #[derive(Args, Debug)]
 pub(crate) struct Lock {
     /// Name of the lock.
-    #[arg(required_unless_present_any = ["list", "broken"])]
+    #[arg(required_unless_present_any = ["list", "broken"], value_parser = not_empty())]
     pub(crate) name: Option<OsString>,
     /// List locks with their holders and waiters, as `kvctl locks` does.
     #[arg(long, conflicts_with_all = ["name", "broken"])]
     pub(crate) list: bool,
     /// Break a lock, as `kvctl locks break` does.
-    #[arg(long = "break", value_name = "NAME", conflicts_with = "name")]
+    #[arg(long = "break", value_name = "NAME", conflicts_with = "name", value_parser = not_empty())]
     pub(crate) broken: Option<OsString>,
     /// Take the lock that `etcdctl lock` and etcd's libraries take, instead of the native one.
     #[arg(long, conflicts_with = "list")]
@@ -94,6 +95,7 @@ pub(crate) enum Locks {
     /// Break a lock: its holder's command is stopped, and the next waiter acquires the lock. Asks for confirmation.
     Break {
         /// Name of the lock.
+        #[arg(value_parser = not_empty())]
         name: OsString,
         /// Break the etcd lock of this name, instead of the native one.
         #[arg(long)]

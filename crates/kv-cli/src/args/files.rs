@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use kv_backup::{BackupError, Keys};
 
+use super::prefix::{Prefix, key_prefix, not_empty};
 use super::{At, ShowValues, Stale, duration};
 
 #[derive(Args, Debug)]
@@ -35,20 +36,6 @@ pub(crate) struct Import {
     pub(crate) reading: Reading,
     #[command(flatten)]
     pub(crate) etcd: FromEtcd,
-}
-
-/// Parses the prefix for a file's keys. Without a separator, `app` would also cover the keys of `app-test`.
-pub(crate) fn key_prefix(text: &str) -> Result<String, String> {
-    match text.chars().last() {
-        None => {
-            Err("the prefix is empty; if it comes from a variable, check that it is set".to_owned())
-        }
-        Some(last) if last.is_ascii_punctuation() => Ok(text.to_owned()),
-        Some(_) => Err(format!(
-            "end the prefix with a separator, as in {}/",
-            text.trim_end().trim_end_matches('/')
-        )),
-    }
 }
 
 /// The options for reading a file.
@@ -215,8 +202,8 @@ pub(crate) struct FromEtcd {
 #[derive(Args, Debug)]
 pub(crate) struct Export {
     /// Only keys that start with P.
-    #[arg(long, value_name = "P")]
-    pub(crate) prefix: Option<OsString>,
+    #[arg(long, value_name = "P", value_parser = Prefix::narrow_parser("omit --prefix"))]
+    pub(crate) prefix: Option<Prefix>,
     /// Format to print.
     #[arg(long, value_name = "FORMAT", default_value = "jsonl")]
     pub(crate) format: ExportFormat,
@@ -243,7 +230,7 @@ pub(crate) enum Snapshot {
     /// The file holds password hashes, so only its owner can read it. Without the permission `admin`, users and roles are left
     /// out, with a warning.
     ///
-    /// On a terminal, prompts before overwriting an existing file. In a script, the file is overwritten.
+    /// Prompts before overwriting an existing file; in a script, pass --force.
     Save {
         /// Output file or pipe; '-' for standard output.
         file: PathBuf,
@@ -267,7 +254,7 @@ pub(crate) enum Snapshot {
     ///
     /// The file is verified first; a pipe is copied to TMPDIR for that. If a restore is interrupted, rerun it.
     ///
-    /// With --key or --prefix, only those keys are restored, as new writes; other keys are unchanged. Prompts before
+    /// With --key, --prefix or --all, only those keys are restored, as new writes; other keys are unchanged. Prompts before
     /// overwriting existing values. Keys that had a lease are skipped and counted, unless --permanent is given; entries of
     /// locks are always skipped. Keys that have a lease in this cluster keep it.
     ///
@@ -286,14 +273,17 @@ pub(crate) enum Snapshot {
 }
 
 #[derive(Args, Debug)]
-#[command(group = ArgGroup::new("selection").args(["keys", "prefixes"]).multiple(true))]
+#[command(group = ArgGroup::new("selection").args(["keys", "prefixes", "all"]).multiple(true))]
 pub(crate) struct RestoreOptions {
     /// Restore key K; can be repeated.
-    #[arg(long = "key", value_name = "K")]
+    #[arg(long = "key", value_name = "K", value_parser = not_empty())]
     pub(crate) keys: Vec<OsString>,
     /// Restore all keys that start with P; can be repeated.
-    #[arg(long = "prefix", value_name = "P")]
-    pub(crate) prefixes: Vec<OsString>,
+    #[arg(long = "prefix", value_name = "P", value_parser = Prefix::narrow_parser("pass --all instead"))]
+    pub(crate) prefixes: Vec<Prefix>,
+    /// Restore every key as --prefix does, into a cluster that is in use.
+    #[arg(long, conflicts_with_all = ["keys", "prefixes"])]
+    pub(crate) all: bool,
     /// Also restore keys that had a lease, without the lease: they never expire.
     #[arg(long, requires = "selection")]
     pub(crate) permanent: bool,

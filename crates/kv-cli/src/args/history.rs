@@ -4,9 +4,11 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 
 use super::ShowValues;
 use super::files::Identities;
+use super::prefix::{Prefix, not_empty};
 use crate::time::{When, end_point, point};
 
 #[derive(Args, Debug)]
@@ -29,10 +31,10 @@ pub(crate) struct FromBackup {
 #[derive(Args, Debug)]
 pub(crate) struct Filters {
     /// Only keys that match GLOB, in which `*` stands for any text, including `/`, and `?` for one character. Can be repeated.
-    #[arg(long = "match", value_name = "GLOB", conflicts_with = "key")]
+    #[arg(long = "match", value_name = "GLOB", conflicts_with = "key", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) globs: Vec<String>,
     /// Only the changes made by USER; `-` stands for those without a user.
-    #[arg(long, value_name = "USER")]
+    #[arg(long, value_name = "USER", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) by: Option<String>,
 }
 
@@ -44,7 +46,7 @@ pub(crate) struct Log {
     pub(crate) key: Option<OsString>,
     /// All keys that start with P.
     #[arg(long, value_name = "P")]
-    pub(crate) prefix: Option<OsString>,
+    pub(crate) prefix: Option<Prefix>,
     /// Start at a revision, or at a time such as 09:10, 2h (ago) or 2026-03-01T09:10:00Z.
     #[arg(long, value_name = "WHEN", value_parser = point)]
     pub(crate) since: Option<When>,
@@ -77,21 +79,24 @@ pub(crate) struct Diff {
     pub(crate) until: Option<When>,
     /// Only keys that start with P.
     #[arg(long, value_name = "P")]
-    pub(crate) prefix: Option<OsString>,
+    pub(crate) prefix: Option<Prefix>,
     #[command(flatten)]
     pub(crate) backup: FromBackup,
 }
 
 #[derive(Args, Debug)]
-#[command(group = clap::ArgGroup::new("keys").required(true).args(["key", "prefix", "globs", "since", "namespace", "crd"]).multiple(true))]
+#[command(group = clap::ArgGroup::new("keys").required(true).args(["key", "prefix", "all", "globs", "since", "namespace", "crd"]).multiple(true))]
 #[command(group = clap::ArgGroup::new("start").required(true).args(["to", "since", "namespace", "crd"]))]
 pub(crate) struct Revert {
     /// Key [default with --since: all keys].
-    #[arg(conflicts_with = "prefix")]
+    #[arg(conflicts_with = "prefix", value_parser = not_empty())]
     pub(crate) key: Option<OsString>,
     /// All keys that start with P. Those that did not exist then are deleted.
-    #[arg(long, value_name = "P")]
-    pub(crate) prefix: Option<OsString>,
+    #[arg(long, value_name = "P", value_parser = Prefix::narrow_parser("pass --all instead"))]
+    pub(crate) prefix: Option<Prefix>,
+    /// Every key in the store, likewise.
+    #[arg(long, conflicts_with_all = ["key", "prefix", "globs", "namespace", "crd"])]
+    all: bool,
     /// The state to return to: a revision, or a time such as 09:10, 2h (ago) or 2026-03-01T09:10:00Z.
     #[arg(long, value_name = "WHEN", value_parser = point, conflicts_with_all = ["until", "by"])]
     pub(crate) to: Option<When>,

@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::{At, FromBackup, duration};
+use super::{At, FromBackup, Prefix, duration};
 use crate::time::{When, point};
 
 #[derive(Args, Debug)]
 pub(crate) struct Put {
     /// Key, 1 to 4096 bytes.
     pub(crate) key: OsString,
-    /// Value; '-' reads it from standard input, including any trailing newline.
+    /// Value; '-' reads it from standard input, including any trailing newline, and refuses empty input.
     #[arg(allow_hyphen_values = true, required_unless_present_any = ["file", "from_revision"], conflicts_with = "file")]
     pub(crate) value: Option<OsString>,
-    /// Read the value from a file.
+    /// Read the value from a file, which must not be empty.
     #[arg(long, value_name = "F")]
     pub(crate) file: Option<PathBuf>,
     /// Roll back: store the value that the key had at a revision or a time; exit code 1 if it had none. The key keeps its current lease.
@@ -74,8 +74,11 @@ pub(crate) struct Del {
     pub(crate) key: Option<OsString>,
     /// Delete all keys that start with P, in one revision; asks for confirmation. May take five
     /// minutes, unless --timeout is given.
-    #[arg(long, value_name = "P")]
-    pub(crate) prefix: Option<OsString>,
+    #[arg(long, value_name = "P", value_parser = Prefix::narrow_parser("pass --all instead"))]
+    pub(crate) prefix: Option<Prefix>,
+    /// Delete every key in the store, likewise.
+    #[arg(long)]
+    pub(crate) all: bool,
 }
 
 #[derive(Args, Debug)]
@@ -104,10 +107,10 @@ pub(crate) struct Range {
 pub(crate) struct Bounds {
     /// The same as --prefix.
     #[arg(value_name = "PREFIX", conflicts_with_all = ["prefix", "from", "to"])]
-    pub(crate) starting_with: Option<OsString>,
+    pub(crate) starting_with: Option<Prefix>,
     /// Only keys that start with P.
     #[arg(long, value_name = "P", conflicts_with_all = ["from", "to"])]
-    pub(crate) prefix: Option<OsString>,
+    pub(crate) prefix: Option<Prefix>,
     /// Start at key K (inclusive).
     #[arg(long, value_name = "K")]
     pub(crate) from: Option<OsString>,
@@ -119,7 +122,7 @@ pub(crate) struct Bounds {
 #[derive(Args, Debug)]
 pub(crate) struct Du {
     /// Only keys that start with PREFIX.
-    pub(crate) prefix: Option<OsString>,
+    pub(crate) prefix: Option<Prefix>,
     /// Number of levels to list below PREFIX, where `/` separates the levels of a key.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) depth: u32,

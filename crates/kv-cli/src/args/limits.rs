@@ -1,12 +1,11 @@
 //! The arguments of `limit`, `clients` and `events`.
 
-use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 use kv_types::{Limit, Resource};
 
-use super::duration;
+use super::{Prefix, duration};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Limits {
@@ -39,8 +38,11 @@ pub(crate) enum Limits {
 #[command(group(ArgGroup::new("subject").required(true)))]
 pub(crate) struct LimitSubject {
     /// The keys that start with P. Prefixes may nest.
-    #[arg(long, value_name = "P", group = "subject")]
-    pub(crate) prefix: Option<OsString>,
+    #[arg(long, value_name = "P", group = "subject", value_parser = Prefix::narrow_parser("pass --all instead"))]
+    pub(crate) prefix: Option<Prefix>,
+    /// All keys in the store together.
+    #[arg(long, group = "subject")]
+    pub(crate) all: bool,
     /// One user.
     #[arg(long = "user", value_name = "NAME", group = "subject")]
     pub(crate) limited_user: Option<String>,

@@ -17,6 +17,7 @@ mod history;
 mod ignored;
 mod keys;
 mod limits;
+mod prefix;
 mod setup;
 mod tips;
 mod tls;
@@ -43,12 +44,13 @@ pub(crate) use self::cluster::{Addresses, Bench, Member, Members, Status, Upgrad
 pub(crate) use self::coordination::{Lease, Lock, Locks, Watch};
 pub(crate) use self::files::{
     CsvOptions, CutOverMode, Export, ExportFormat, FileFormat, FromEtcd, Identities, Import, Lists,
-    Nulls, Reading, RestoreOptions, Snapshot, key_prefix,
+    Nulls, Reading, RestoreOptions, Snapshot,
 };
 pub(crate) use self::global::{Format, Global};
 pub(crate) use self::history::{At, Diff, Filters, FromBackup, Log, Revert};
 pub(crate) use self::keys::{Bounds, Del, Du, Get, Put, Range, ShowValues, Stale};
 pub(crate) use self::limits::{Clients, Events, LimitSubject, Limits, SetLimits};
+pub(crate) use self::prefix::{Prefix, check_separator};
 pub(crate) use self::setup::Setup;
 pub(crate) use self::tls::{NodeName, Tls};
 
@@ -83,6 +85,8 @@ Quote a KEY or PREFIX that contains spaces, as in a shell. VALUE is the rest of 
 Or as JSON: {"when":[{"key":K,"absent":true}|{"key":K,"value":V}|{"key":K,"mod_revision":R}…],
 "then":[{"op":"put|get|delete|range|count|txn",…}],"otherwise":[…],"in_order":true}
 
+A condition or a delete may take "prefix", "from" and "to", or "all":true in place of "key".
+
 Conditions and reads see the state before the transaction, and no key may be written twice. With `in
 order`, reads see the effects of earlier operations, and the last write to a key wins."#;
 
@@ -110,7 +114,7 @@ pub(crate) enum Command {
     Put(Put),
     /// Print the value of a key, or list several keys; exit code 1 if a key does not exist.
     Get(Get),
-    /// Delete a key, or all keys with a prefix.
+    /// Delete a key, or all keys with a prefix; exit code 1 if no key has the prefix.
     #[command(visible_aliases = ["rm", "delete"])]
     Del(Del),
     /// List keys and values in key order, as of one revision.
@@ -165,7 +169,7 @@ pub(crate) enum Command {
         /// Key; created if it does not exist.
         key: OsString,
     },
-    /// Discard history older than a revision or a time; asks for confirmation on a terminal.
+    /// Discard history older than a revision or a time; asks for confirmation.
     Compact {
         /// Oldest revision to keep, or a time such as 09:10 or 2h (ago).
         #[arg(value_parser = nonzero_point, required_unless_present = "all")]
@@ -206,7 +210,7 @@ pub(crate) enum Command {
     Import(Import),
     /// Export keys as JSON lines or as nested YAML, in key order, as of one revision.
     ///
-    /// JSON lines of keys that have a lease also have a "lease" field. To back up leases as well, use `kvctl snapshot`.
+    /// The exit code is 1 if no key has the prefix. JSON lines of keys that have a lease also have a "lease" field. To back up leases as well, use `kvctl snapshot`.
     Export(Export),
     /// Back up the whole store to a file, verify such a file, or restore it.
     #[command(subcommand)]
@@ -333,6 +337,7 @@ fn parse_native(arguments: &[OsString]) -> Result<Cli, clap::Error> {
         // Only a line that does not run can print the help, so the others skip laying it out.
         .or_else(|_error| help::document(command()).try_get_matches_from(arguments))
         .map_err(|error| tips::correct(error, arguments))?;
+    etcdctl::refuse_ambiguous_leases(&matches)?;
     let has_default_timeout = matches.value_source("timeout") == Some(ValueSource::DefaultValue);
     let has_explicit_user = matches.value_source("user") == Some(ValueSource::CommandLine);
     let warnings = [ignored::warnings(&matches), etcdctl::warnings(&matches)].concat();
@@ -344,11 +349,21 @@ fn parse_native(arguments: &[OsString]) -> Result<Cli, clap::Error> {
     Ok(cli)
 }
 
-/// Parses a command line. In the position of a `put` value, `-h` and `--help` are values, not requests for help.
+/// Parses a command line.
 ///
 /// # Errors
 /// The same as [`Parser::try_parse_from`].
-pub(crate) fn parse(mut arguments: Vec<OsString>) -> Result<Cli, clap::Error> {
+pub(crate) fn parse(arguments: Vec<OsString>) -> Result<Cli, clap::Error> {
+    let is_literal = arguments.iter().any(|it| it == "--");
+    let cli = parse_with_help_as_value(arguments)?;
+    if !is_literal {
+        etcdctl::refuse_harmful(&cli.command)?;
+    }
+    Ok(cli)
+}
+
+/// In the position of a `put` value, `-h` and `--help` are values, not requests for help.
+fn parse_with_help_as_value(mut arguments: Vec<OsString>) -> Result<Cli, clap::Error> {
     const PLACEHOLDER: &str = "a value\u{1}";
     let parsed = try_parse(&arguments);
     if !parsed.as_ref().is_err_and(|error| error.kind() == UsageKind::DisplayHelp) {
@@ -370,16 +385,6 @@ pub(crate) fn parse(mut arguments: Vec<OsString>) -> Result<Cli, clap::Error> {
         arguments[at] = word;
     }
     parsed
-}
-
-/// Like [`parse`], for a line that somebody has typed on a terminal.
-pub(crate) fn parse_typed(arguments: Vec<OsString>) -> Result<Cli, clap::Error> {
-    let is_literal = arguments.iter().any(|it| it == "--");
-    let cli = parse(arguments)?;
-    if !is_literal {
-        etcdctl::refuse_harmful(&cli.command)?;
-    }
-    Ok(cli)
 }
 
 /// Parses a duration that is not zero.
@@ -481,6 +486,32 @@ mod tests {
             &["transfer-leader", "x"],
         ] {
             assert!(parse(line).is_err(), "{line:?} is rejected");
+        }
+    }
+
+    #[test]
+    fn empty_argument_never_selects_what_is_destroyed_or_widened() {
+        for line in [
+            "del --prefix X",
+            "del X --prefix",
+            "revert --to 2 --prefix X",
+            "revert --since 2 X",
+            "revert --since 2 --match X",
+            "revert --since 2 --by X",
+            "export --prefix X",
+            "limit set --keys 1 --prefix X",
+            "limit remove --prefix X",
+            "snapshot restore f --prefix X",
+            "backup restore d --key X",
+            "lock X",
+            "locks break X",
+            "watch k --exec X",
+        ] {
+            let with =
+                |word| Vec::from_iter(line.split(' ').map(|it| if it == "X" { word } else { it }));
+            assert!(parse(&with("a/")).is_ok(), "{line}");
+            assert!(parse(&with("")).is_err(), "{line}");
+            assert_eq!(parse(&with("*")).is_err(), line.contains("--prefix"), "{line}");
         }
     }
 

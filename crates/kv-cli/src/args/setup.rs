@@ -13,6 +13,8 @@ const FILE_HELP: &str = r#"The file is JSON. Every field is optional, and paths 
 
 The backup is restored only into a new cluster, and only through the member with the lowest id.
 
+The prefix "*" stands for every key.
+
 Listed roles get exactly these prefixes, and listed users exactly these roles. A user that is no
 longer listed is removed, unless it is root. Other users and roles are kept. One listed user needs
 the role root, and authentication is enabled. A file without users changes none."#;

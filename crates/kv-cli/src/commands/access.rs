@@ -1,18 +1,20 @@
 //! `login`, `user`, `role` and `auth`: authentication and permissions.
 
+use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _};
 use std::os::unix::ffi::OsStringExt as _;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
-use kv_client_core::{Access, Credentials, ErrorKind, only, prefix};
+use kv_client_core::{Access, Credentials, ErrorKind, all, only};
 use kv_jsonl::Object;
 use kv_types::{AccessReport, KeyRange, Permission, ROOT, Secret, UserReport, show_name};
 
 use super::{builder, client, connect, connector, tls::nodes_require_tls};
 use crate::args::{
-    Auth, Format, Global, NewSecret, PermissionArgs, PermissionKind, Role, RolePermission, User,
+    Auth, Format, Global, NewSecret, PermissionArgs, PermissionKind, Prefix, Role, RolePermission,
+    User,
 };
 use crate::ask;
 use crate::failure::Failure;
@@ -285,14 +287,18 @@ fn check_scope(what: PermissionKind, has_keys: bool) -> Result<(), Failure> {
 }
 
 fn permission(args: PermissionArgs) -> Result<Permission, Failure> {
-    check_scope(args.what, args.keys.is_some())?;
-    let keys = || {
-        let keys = args.keys.unwrap_or_default().into_vec();
-        if args.exact { only(keys) } else { prefix(keys) }
+    check_scope(args.what, args.keys.is_some() || args.all)?;
+    let keys = || match args.keys.map(OsString::into_vec) {
+        None if args.all => Ok(all()),
+        None => Err(Failure::usage("no prefix was given", "name one, or pass --all for every key")),
+        Some(key) if args.exact && !key.is_empty() => Ok(only(key)),
+        Some(typed) => Prefix::narrow(&typed, "pass --all instead")
+            .map(|prefix| prefix.range())
+            .map_err(|hint| Failure::usage("no prefix was given", hint)),
     };
     Ok(match args.what {
-        PermissionKind::Read => Permission::Read(keys()),
-        PermissionKind::Write => Permission::Write(keys()),
+        PermissionKind::Read => Permission::Read(keys()?),
+        PermissionKind::Write => Permission::Write(keys()?),
         PermissionKind::Operate => Permission::Operate,
         PermissionKind::Admin => Permission::Admin,
     })
@@ -428,6 +434,7 @@ fn explain(
 
 #[cfg(test)]
 mod tests {
+    use kv_client_core::prefix;
     use kv_types::RoleReport;
 
     use super::*;

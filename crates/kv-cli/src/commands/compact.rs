@@ -1,7 +1,5 @@
 //! `compact`: discards history.
 
-use std::io::{self, IsTerminal as _};
-
 use kv_client_core::{Client, Conditional, Error, ErrorKind};
 use kv_jsonl::Object;
 
@@ -14,10 +12,10 @@ pub(crate) async fn compact(global: &Global, point: Option<When>) -> Result<(), 
     let mut output = Output::new(global.output)?;
     let kv = client(global)?;
     let revision = revision_at(&kv, point).await.map_err(Failure::Read)?;
-    // Scripts have always run it without --yes.
-    if !global.yes && io::stdin().is_terminal() && io::stdout().is_terminal() {
+    if !global.yes {
         let what = revision
             .map_or("all history".to_owned(), |it| format!("the history before revision {it}"));
+        ask::ensure_interactive(&format!("discard {what}"))?;
         let question = format!("discard {what}? It cannot be reverted to afterwards.");
         ask::confirm(&question, "nothing was compacted").await?;
     }

@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 use std::io;
-use std::os::unix::ffi::OsStringExt as _;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -104,7 +103,7 @@ pub(crate) async fn du(global: &Global, args: Du) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let kv = client(global)?;
     let request = SpaceRequest {
-        prefix: args.prefix.unwrap_or_default().into_vec().into(),
+        prefix: args.prefix.unwrap_or_default().0,
         depth: args.depth,
         from: Bytes::new(),
         consistency: args.stale.stale.map_or(Consistency::Linearizable, Consistency::stale),

@@ -12,7 +12,7 @@ use kv_units::counted;
 use super::apply::Size;
 use super::import::is_skipped;
 use super::{client, consistency, prefix_range, revision_at};
-use crate::args::{Export, ExportFormat, Format, Global, Reading, key_prefix};
+use crate::args::{Export, ExportFormat, Format, Global, Reading, check_separator};
 use crate::failure::Failure;
 use crate::formats::{self, Stop, to_yaml::Tree};
 use crate::output::{Output, escape, narrate};
@@ -31,7 +31,7 @@ pub(crate) async fn export(global: &Global, args: Export) -> Result<(), Failure>
     let mut output = Output::with_format(Format::Json);
     let kv = client(global)?;
     let mut operation =
-        kv.range(prefix_range(args.prefix.as_deref())).consistency(consistency(&args.stale));
+        kv.range(prefix_range(args.prefix.as_ref())).consistency(consistency(&args.stale));
     if let Some(revision) = revision_at(&kv, args.at.point).await.map_err(Failure::Read)? {
         operation = operation.at(revision);
     }
@@ -49,6 +49,10 @@ pub(crate) async fn export(global: &Global, args: Export) -> Result<(), Failure>
         if count.is_multiple_of(SHOWN_EVERY) {
             progress.show(0, count, "keys");
         }
+    }
+    if let Some(prefix) = args.prefix.filter(|_| count == 0) {
+        narrate(&format!("no key starts with \"{prefix}\""));
+        return Err(Failure::No);
     }
     if let Some(yaml) = yaml {
         output.bytes(&yaml.finish()?)?;
@@ -79,9 +83,9 @@ struct Yaml {
 impl Yaml {
     fn new(args: &Export) -> Result<Self, Failure> {
         let Some(prefix) = &args.prefix else { return Ok(Self::default()) };
-        key_prefix(&prefix.to_string_lossy())
+        check_separator(&String::from_utf8_lossy(&prefix.0))
             .map_err(|hint| Failure::usage("cannot make keys relative to this prefix", hint))?;
-        Ok(Self { prefix_len: prefix.len(), ..Self::default() })
+        Ok(Self { prefix_len: prefix.0.len(), ..Self::default() })
     }
 
     fn add(&mut self, KeyValue { key, value, .. }: &KeyValue) -> Result<(), Failure> {

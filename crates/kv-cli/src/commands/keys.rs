@@ -1,7 +1,6 @@
 //! `put`, `get` and `del`: the basic operations on keys.
 
 use std::io::{self, IsTerminal as _, Read as _};
-use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,13 +13,12 @@ use kv_types::KeyValue;
 use kv_units::counted;
 
 use super::{
-    builder, bytes, client, connect, consistency, history::History, prefix_range, range,
-    revision_at, revision_of,
+    builder, bytes, client, connect, consistency, history::History, range, revision_at, revision_of,
 };
-use crate::args::{Del, Format, Get, Global, Put, ShowValues};
+use crate::args::{Del, Format, Get, Global, Prefix, Put, ShowValues};
 use crate::ask;
 use crate::failure::Failure;
-use crate::output::{Output, escape, narrate};
+use crate::output::{Output, narrate};
 use crate::progress::waiting;
 use crate::{time::When, value::View};
 
@@ -32,14 +30,7 @@ pub(crate) async fn put(global: &Global, put: Put) -> Result<(), Failure> {
     let key = bytes(put.key);
     let mut keep_lease = put.keep_lease;
     let value = match (put.value, put.file) {
-        (Some(value), _) if value == "-" => {
-            let value = read_value("standard input", io::stdin().lock())?;
-            if value.is_empty() {
-                // The command before it in a pipeline may have failed.
-                narrate("warning: standard input is empty, so the value is empty");
-            }
-            value
-        }
+        (Some(value), _) if value == "-" => read_value("standard input", io::stdin().lock())?,
         (Some(value), _) => bytes(value),
         (None, Some(path)) => {
             let name = path.display().to_string();
@@ -115,6 +106,12 @@ fn read_value(name: &str, mut reader: impl io::Read) -> Result<Bytes, Failure> {
     let (mut value, limit) = (Vec::new(), VALUE_BYTES_MAX as u64);
     reader.by_ref().take(limit).read_to_end(&mut value).map_err(failed)?;
     let beyond = io::copy(&mut reader.take(COUNTED_MAX), &mut io::sink()).map_err(failed)?;
+    // A command that has failed leaves nothing, and `echo "$UNSET"` only ends the line.
+    if matches!(*value, [] | [b'\n'] | [b'\r', b'\n']) {
+        let hint =
+            "check the step that produces it; to store an empty value, use kvctl put KEY \"\"";
+        return Err(Failure::usage(format!("{name} is empty"), hint));
+    }
     if beyond == 0 {
         return Ok(Bytes::from(value));
     }
@@ -313,41 +310,59 @@ fn report_missing(text: &str) {
 
 pub(crate) async fn del(global: &Global, del: Del) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
+    // Deleting one key, or everything, states a result, and so can be repeated. A prefix without keys is more likely a typo.
+    let (deleted, if_none) = match (del.key.map(bytes), del.prefix) {
+        (Some(key), _) => {
+            let hint = Prefix::hint_for(&key).map(|hint| format!("no such key\n{hint}"));
+            (client(global)?.delete(key).await.map_err(Failure::Write)?, hint)
+        }
+        (None, Some(prefix)) => {
+            (del_prefix(global, &prefix).await?, Some(format!("no key starts with \"{prefix}\"")))
+        }
+        (None, None) if del.all => (del_prefix(global, &Prefix::default()).await?, None),
+        (None, None) => return Err(Failure::usage("no key was given", "kvctl del --help")),
+    };
+    print_deleted(&mut output, &deleted)?;
+    if let Some(message) = if_none.filter(|_| deleted.count == 0) {
+        narrate(&message);
+        return Err(Failure::No);
+    }
+    Ok(())
+}
+
+async fn del_prefix(global: &Global, prefix: &Prefix) -> Result<Deleted, Failure> {
     let mut kv = client(global)?;
-    if del.prefix.is_some() && global.has_default_timeout {
+    if global.has_default_timeout {
         // Use the short timeout first, so that an outage is reported promptly.
         kv.revision().await.map_err(Failure::Write)?;
         kv = connect(builder(global).timeout(PREFIX_TIMEOUT)).map_err(Failure::Write)?;
     }
-    let deleted = match (del.key, del.prefix) {
-        (Some(key), _) => kv.delete(bytes(key)).await.map_err(Failure::Write)?,
-        (None, Some(prefix)) => {
-            if !global.yes {
-                confirm(&kv, &prefix).await?;
-            }
-            let delete = kv.delete(prefix_range(Some(&prefix)));
-            let deleted = match waiting("deleting", delete.clone().into_future()).await {
-                // A prefix is never malformed, so the range is over the limit.
-                Err(error) if error.kind() == ErrorKind::BadInput => {
-                    narrate("too many keys for one revision: deleting them in batches");
-                    waiting("deleting", delete.in_batches()).await
-                }
-                deleted => deleted,
-            };
-            deleted.map_err(Failure::Write)?
+    if !global.yes {
+        confirm(&kv, prefix).await?;
+    }
+    let delete = kv.delete(prefix.range());
+    let deleted = match waiting("deleting", delete.clone().into_future()).await {
+        // A prefix is never malformed, so the range is over the limit.
+        Err(error) if error.kind() == ErrorKind::BadInput => {
+            narrate("too many keys for one revision: deleting them in batches");
+            waiting("deleting", delete.in_batches()).await
         }
-        (None, None) => return Err(Failure::usage("no key was given", "kvctl del --help")),
+        deleted => deleted,
     };
-    print_deleted(&mut output, &deleted)
+    deleted.map_err(Failure::Write)
 }
 
 /// Asks for confirmation, with the number of keys.
-async fn confirm(kv: &Client, prefix: &std::ffi::OsStr) -> Result<(), Failure> {
-    let shown = escape(prefix.as_bytes());
-    ask::ensure_interactive(&format!("delete all keys with prefix \"{shown}\""))?;
-    let counting = kv.count(prefix_range(Some(prefix))).into_future();
+async fn confirm(kv: &Client, prefix: &Prefix) -> Result<(), Failure> {
+    let place = if prefix.0.is_empty() {
+        "in the store".to_owned()
+    } else {
+        format!("with prefix \"{prefix}\"")
+    };
+    ask::ensure_interactive(&format!("delete all keys {place}"))?;
+    let counting = kv.count(prefix.range()).into_future();
     let found = waiting("counting keys", counting).await.map_err(Failure::Read)?;
-    let question = format!("delete {} with prefix \"{shown}\"?", counted(found.count, "key"));
+    let question = format!("delete {} {place}?", counted(found.count, "key"));
     ask::confirm(&question, "nothing was deleted").await
 }
 

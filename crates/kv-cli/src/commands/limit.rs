@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use kv_client_core::Client;
 use kv_jsonl::Object;
 use kv_types::{Limit, LimitChange, LimitUse, ROOT, Resource, Subject, show_name};
 
-use super::{bytes, client};
+use super::client;
 use crate::args::{Format, Global, LimitSubject, Limits, SetLimits};
 use crate::failure::Failure;
 use crate::output::{Output, escape, narrate};
@@ -30,7 +31,8 @@ pub(crate) async fn limit(global: &Global, args: Limits) -> Result<(), Failure> 
 
 fn subject_of(args: &LimitSubject) -> Subject {
     match (&args.prefix, &args.limited_user) {
-        (Some(prefix), _) => Subject::Prefix(bytes(prefix.clone())),
+        (Some(prefix), _) => Subject::Prefix(prefix.0.clone()),
+        (None, None) if args.all => Subject::Prefix(Bytes::new()),
         (None, Some(name)) => Subject::User(name.clone()),
         (None, None) => Subject::EveryUser,
     }
@@ -58,16 +60,6 @@ async fn set(output: Output, kv: &Client, args: &SetLimits) -> Result<(), Failur
     limits.iter().try_for_each(|limit| check_suits(limit.resource, &subject))?;
     if let Subject::User(name) = &subject {
         check_user(kv, name).await?;
-    }
-    if let Subject::Prefix(prefix) = &subject
-        && let Some(stem) = prefix.strip_suffix(b"*")
-    {
-        narrate(&format!(
-            "warning: a prefix is not a pattern, so this limits only the keys that start with {}\n\
-             hint: to limit all keys under {stem}, use --prefix '{stem}'",
-            escape(prefix),
-            stem = escape(stem)
-        ));
     }
     kv.change_limits(LimitChange::Set(limits)).await.map_err(Failure::Write)?;
     let usage = await_count(kv, &subject).await?;

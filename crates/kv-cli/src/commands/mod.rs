@@ -40,8 +40,8 @@ mod upgrade;
 mod watch;
 
 use futures::future::OptionFuture;
-use std::ffi::{OsStr, OsString};
-use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -59,7 +59,7 @@ use crate::login::{credentials, renew};
 use crate::output::{escape, narrate};
 use crate::silence::report_outages;
 use crate::{
-    args::{Bounds, Cli, Command, Global, Members, Snapshot, Stale, Tls, documented},
+    args::{Bounds, Cli, Command, Global, Members, Prefix, Snapshot, Stale, Tls, documented},
     time::When,
 };
 
@@ -274,18 +274,15 @@ fn consistency(stale: &Stale) -> Consistency {
     }
 }
 
-fn prefix_range(prefix: Option<&OsStr>) -> KeyRange {
-    match prefix {
-        Some(prefix) => kv_client_core::prefix(prefix.as_bytes()),
-        None => kv_client_core::all(),
-    }
+fn prefix_range(prefix: Option<&Prefix>) -> KeyRange {
+    prefix.map_or_else(kv_client_core::all, Prefix::range)
 }
 
 fn bounds_range(bounds: Bounds) -> Result<KeyRange, Failure> {
     let Bounds { starting_with, prefix, from, to } = bounds;
     let prefix = prefix.or(starting_with);
     if prefix.is_some() {
-        return Ok(prefix_range(prefix.as_deref()));
+        return Ok(prefix_range(prefix.as_ref()));
     }
     let range = KeyRange { start: from.map_or_else(Bytes::new, bytes), end: to.map(bytes) };
     match &range.end {

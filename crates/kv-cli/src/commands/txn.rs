@@ -4,17 +4,17 @@ use std::io::{self, Read as _};
 use std::path::PathBuf;
 
 use kv_client_core::{
-    prefix,
+    all,
     transaction::{
         Committed, Operation, OperationResult, Subject, count, delete, delete_range, each_of,
         either, get, key, put, range,
     },
 };
 use kv_jsonl::{Fields, Object, item, lines::strip_bom};
-use kv_types::Compare;
+use kv_types::{Compare, KeyRange};
 
 use super::client;
-use crate::args::{Format, Global};
+use crate::args::{Format, Global, Prefix};
 use crate::failure::Failure;
 use crate::json::continuation;
 use crate::output::{Output, escape};
@@ -42,8 +42,9 @@ pub(crate) async fn txn(global: &Global, file: Option<PathBuf>) -> Result<(), Fa
         Some(b'{') => Fields::parse(text).and_then(from_json),
         _ => from_lines(text),
     };
-    let Parsed { when, then, otherwise, in_order } =
-        parsed.map_err(|error| Failure::usage(format!("transaction: {error}"), HELP))?;
+    let Parsed { when, then, otherwise, in_order } = parsed
+        .and_then(not_empty)
+        .map_err(|error| Failure::usage(format!("transaction: {error}"), HELP))?;
     let transaction = client(global)?.txn().when(when).then(then).otherwise(otherwise);
     let transaction = if in_order { transaction.in_order() } else { transaction };
     let done = transaction.commit().await.map_err(Failure::Write)?;
@@ -122,6 +123,9 @@ fn print(
                         value(&item.value)
                     ))?;
                 }
+                if let Some(next) = &page.next {
+                    output.line(&format!("more\t{}", escape(&next.rest().start)))?;
+                }
             }
             OperationResult::Count(count) => output.line(&format!("count\t{count}"))?,
             OperationResult::Transaction(nested) => print(output, nested, value)?,
@@ -153,8 +157,12 @@ fn from_lines(text: &[u8]) -> Result<Parsed, String> {
         };
         taken.map_err(|error| format!("line {number}: {error}"))?;
     }
+    Ok(parsed)
+}
+
+/// Rejects a transaction without any statement: the program that feeds the input has probably failed.
+fn not_empty(parsed: Parsed) -> Result<Parsed, String> {
     if parsed.when.is_empty() && parsed.then.is_empty() && parsed.otherwise.is_empty() {
-        // The program that feeds the input has probably failed.
         return Err("empty input".into());
     }
     Ok(parsed)
@@ -229,6 +237,9 @@ fn operation_line(line: &str) -> Result<Operation, String> {
         return Err("missing key".into());
     }
     if operation == "put" {
+        if value.is_empty() {
+            return Err("missing value: to store an empty one, use the JSON form".into());
+        }
         // The value is taken verbatim, because it may contain quotes.
         return Ok(put(name, value));
     }
@@ -236,8 +247,8 @@ fn operation_line(line: &str) -> Result<Operation, String> {
     Ok(match operation {
         "del" => delete(name),
         "get" => get(name),
-        "range" => range(prefix(name)),
-        _ => count(prefix(name)),
+        "range" => range(Prefix::new(name.as_bytes()).range()),
+        _ => count(Prefix::new(name.as_bytes()).range()),
     })
 }
 
@@ -263,8 +274,24 @@ fn is_named(fields: &mut Fields, name: &str, opposite: &str) -> Result<bool, Str
     Ok(is_there)
 }
 
+/// Takes the range of a condition or a delete, in which an unset variable must not stand for all keys or for none.
+fn stated_range(fields: &mut Fields) -> Result<Option<KeyRange>, String> {
+    if fields.flag("all")? {
+        return Ok(Some(all()));
+    }
+    let is_empty = |name: &str| fields.get(name).is_some_and(|it| it == "");
+    for name in ["prefix", "from", "to"] {
+        if is_empty(name) || is_empty(&format!("{name}_base64")) {
+            return Err(format!(
+                "\"{name}\" is empty: omit an end to leave it open, or write \"all\":true for every key"
+            ));
+        }
+    }
+    fields.range()
+}
+
 fn json_comparison(mut fields: Fields) -> Result<Compare, String> {
-    let subject: Subject = match fields.range()? {
+    let subject: Subject = match stated_range(&mut fields)? {
         Some(range) => each_of(range),
         None => key(fields.required("key", Fields::bytes)?),
     };
@@ -314,18 +341,18 @@ fn json_operation(mut fields: Fields) -> Result<Operation, String> {
             if fields.flag("prev")? { operation.previous() } else { operation }
         }
         "get" => get(fields.required("key", Fields::bytes)?),
-        "delete" => match fields.range()? {
+        "delete" => match stated_range(&mut fields)? {
             Some(range) => delete_range(range),
             None => delete(fields.required("key", Fields::bytes)?),
         },
         "range" => {
-            let operation = range(fields.range()?.unwrap_or_else(kv_client_core::all));
+            let operation = range(fields.range()?.unwrap_or_else(all));
             match fields.number("limit")? {
                 Some(limit) => operation.limit(limit),
                 None => operation,
             }
         }
-        "count" => count(fields.range()?.unwrap_or_else(kv_client_core::all)),
+        "count" => count(fields.range()?.unwrap_or_else(all)),
         "txn" => {
             let Parsed { when, then, otherwise, in_order } = from_json(fields)?;
             if in_order {
@@ -345,6 +372,8 @@ fn json_operation(mut fields: Fields) -> Result<Operation, String> {
 
 #[cfg(test)]
 mod tests {
+    use kv_client_core::prefix;
+
     use super::*;
 
     fn lines(text: &str) -> Result<Parsed, String> {
@@ -403,6 +432,7 @@ mod tests {
             ("if k absent\nthen fly k", "line 2: unknown operation \"fly\""),
             ("when k absent", "line 1: expected `if`"),
             ("then put", "line 1: missing key"),
+            ("then put k ", "line 1: missing value"),
             ("if k revision x", "line 1: invalid number \"x\""),
         ] {
             let error = lines(text).unwrap_err();
@@ -417,6 +447,13 @@ mod tests {
             (
                 r#"{"then":[{"op":"get","key":"k","value":"v"}]}"#,
                 "\"then\" 1: unexpected field \"value\"",
+            ),
+            (r#"{"then":[{"op":"delete","prefix":""}]}"#, "\"then\" 1: \"prefix\" is empty"),
+            (r#"{"then":[{"op":"delete","from_base64":""}]}"#, "\"then\" 1: \"from\" is empty"),
+            (r#"{"when":[{"from":"a","to":"","absent":true}]}"#, "comparison 1: \"to\" is empty"),
+            (
+                r#"{"then":[{"op":"delete","all":true,"prefix":"a"}]}"#,
+                "\"then\" 1: unexpected field",
             ),
             (r#"{"otherwise":7}"#, "\"otherwise\" must be a list, not a number"),
             (r#"{"than":[]}"#, "unexpected field \"than\""),

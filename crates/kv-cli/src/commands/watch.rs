@@ -13,7 +13,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 use super::{bytes, client, prefix_range};
-use crate::args::{Format, Global, Watch};
+use crate::args::{Format, Global, Prefix, Watch};
 use crate::failure::Failure;
 use crate::output::{Output, escape, narrate, output_closed};
 use crate::value::View;
@@ -22,8 +22,12 @@ pub(crate) async fn watch(global: &Global, args: Watch) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let view = View::of_results(global, output.format());
     let range = match args.key {
-        Some(key) => only(bytes(key)),
-        None => prefix_range(args.prefix.as_deref()),
+        Some(key) => {
+            let key = bytes(key);
+            Prefix::hint_for(&key).inspect(|hint| narrate(hint));
+            only(key)
+        }
+        None => prefix_range(args.prefix.as_ref()),
     };
     let kv = client(global)?;
     let mut watch = kv.watch(range);

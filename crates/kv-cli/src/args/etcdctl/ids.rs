@@ -4,18 +4,19 @@ use std::ffi::{OsStr, OsString};
 
 use super::Difference;
 
-/// Returns the digits of a lease id that etcdctl has padded with zeros, but that is also a decimal number.
-pub(super) fn ambiguous_lease(id: &OsStr) -> Option<&str> {
-    let id = id.to_str().filter(|it| it.len() == 16 && it.starts_with('0'))?;
-    id.parse::<u64>().is_ok_and(|number| number > 9).then_some(id)
+/// Refuses a lease id that etcdctl has padded with zeros, but that is also a decimal number.
+pub(super) fn check_lease(id: &OsStr) -> Result<(), Difference> {
+    let id = id.to_string_lossy();
+    if id.len() == 16 && id.starts_with('0') && id.parse::<u64>().is_ok_and(|number| number > 9) {
+        let tip = format!("lease ids are decimal; if this one is from etcdctl, write 0x{id}");
+        return Err(Difference::new(id, tip));
+    }
+    Ok(())
 }
 
 /// Converts a lease id to decimal, if it can only be hexadecimal.
 pub(super) fn lease(id: &mut OsString) -> Result<(), Difference> {
-    if let Some(id) = ambiguous_lease(id) {
-        let tip = format!("lease ids are decimal; if this one is from etcdctl, write 0x{id}");
-        return Err(Difference::new(id, tip));
-    }
+    check_lease(id)?;
     let is_days = |text: &&str| text.strip_suffix('d').is_some_and(|it| it.parse::<u16>().is_ok());
     if let Some(text) = id.to_str().filter(is_days).filter(|it| !it.starts_with('0')) {
         let tip = format!("for a duration, use --ttl {text}; for a lease id, write 0x{text}");

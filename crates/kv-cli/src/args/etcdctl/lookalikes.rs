@@ -1,11 +1,9 @@
-//! Valid command lines that etcdctl would read differently. In scripts, which may rely on them, they keep their meaning, with a warning.
-
-use std::io::{IsTerminal as _, stderr};
+//! Valid command lines that etcdctl would read differently.
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
-use super::{Difference, ids::ambiguous_lease};
+use super::{Difference, ids::check_lease};
 use crate::args::{Command, User};
 
 const PUT_SWITCHES: [&str; 3] = ["--ignore-lease", "--ignore-value", "--prev-kv"];
@@ -31,40 +29,22 @@ pub(in crate::args) fn refuse_harmful(command: &Command) -> Result<(), Differenc
     Ok(())
 }
 
+/// Refuses a lease id that would name another lease in etcdctl.
+pub(in crate::args) fn refuse_ambiguous_leases(root: &ArgMatches) -> Result<(), Difference> {
+    let matches = match root.subcommand() {
+        Some(("put", put)) => put,
+        Some(("lease", lease)) if let Some((_, step)) = lease.subcommand() => step,
+        _ => return Ok(()),
+    };
+    let values = |id| matches.try_get_raw(id).ok().flatten().into_iter().flatten();
+    ["lease", "id", "ids"].into_iter().flat_map(values).try_for_each(check_lease)
+}
+
 pub(in crate::args) fn warnings(root: &ArgMatches) -> Vec<String> {
-    let (mut path, mut matches) = (Vec::new(), root);
-    while let Some((name, inner)) = matches.subcommand() {
-        path.push(name);
-        matches = inner;
-    }
-    let values = |id: &str| matches.try_get_raw(id).ok().flatten().into_iter().flatten();
-    let mut warnings = Vec::new();
-    if matches!(*path, ["put"] | ["lease", _]) {
-        for id in ["lease", "id", "ids"].into_iter().flat_map(values).filter_map(ambiguous_lease) {
-            warnings.push(format!(
-                "warning: lease id {id} is read as decimal; for an id from etcdctl, write 0x{id}"
-            ));
-        }
-    }
-    if path == ["put"]
-        && let Some(switch) =
-            PUT_SWITCHES.iter().find(|it| values("value").any(|value| value == **it))
-    {
-        warnings.push(format!("warning: {switch} is not an option here, but the value to store"));
-    }
-    if path == ["user", "add"]
-        && !matches.get_flag("generate")
-        && !matches.get_flag("no_password")
-        && values("name").any(|name| name.as_encoded_bytes().contains(&b':'))
-    {
-        warnings.push("warning: the text after ':' is part of the name, not a password".to_owned());
-    }
-    if root.value_source("endpoints") == Some(ValueSource::DefaultValue)
-        && path != ["completions"]
-        && std::env::var_os("ETCDCTL_ENDPOINTS").is_some()
-        && stderr().is_terminal()
-    {
-        warnings.push("warning: ETCDCTL_ENDPOINTS is ignored; set KVCTL_ENDPOINTS".to_owned());
-    }
-    warnings
+    let is_ignored = root.value_source("endpoints") == Some(ValueSource::DefaultValue)
+        && root.subcommand_name() != Some("completions")
+        && std::env::var_os("ETCDCTL_ENDPOINTS").is_some();
+    Vec::from_iter(
+        is_ignored.then(|| "warning: ETCDCTL_ENDPOINTS is ignored; set KVCTL_ENDPOINTS".to_owned()),
+    )
 }

@@ -15,7 +15,7 @@ use std::ffi::OsString;
 
 use self::differences::Difference;
 use self::line::Line;
-pub(super) use self::lookalikes::{refuse_harmful, warnings};
+pub(super) use self::lookalikes::{refuse_ambiguous_leases, refuse_harmful, warnings};
 use super::{Cli, Command, User};
 
 /// The commands that differ only in name.

@@ -1,6 +1,6 @@
 //! Tests of the translation, by what the parser finally returns.
 
-use crate::args::{Cli, parse, parse_typed};
+use crate::args::{Cli, parse};
 
 fn parsed(line: &str) -> Result<Cli, String> {
     let words = shlex::split(&format!("kvctl {line}")).unwrap();
@@ -108,14 +108,14 @@ fn never_guesses_a_missing_or_surplus_argument() {
 }
 
 #[test]
-fn harmful_lookalikes_are_refused_on_a_terminal() {
-    let typed =
-        |line: &str| parse_typed(format!("kvctl {line}").split(' ').map(Into::into).collect());
+fn harmful_lookalikes_are_refused() {
     for (line, tip) in [
         ("put k --ignore-value", "put KEY -- --ignore-value"),
         ("user add a:b", "user add -- NAME"),
+        ("lease revoke 0000000000000010", "0x0000000000000010"),
+        ("put k v --lease 0000000000000010", "0x0000000000000010"),
     ] {
-        let refusal = typed(line).unwrap_err().to_string();
+        let refusal = parsed(line).unwrap_err();
         assert!(refusal.contains(tip), "{refusal}");
     }
     for line in [
@@ -125,19 +125,6 @@ fn harmful_lookalikes_are_refused_on_a_terminal() {
         "user add a:b --generate",
         "user add a",
     ] {
-        assert!(typed(line).is_ok(), "{line}");
-    }
-}
-
-#[test]
-fn lookalikes_keep_their_meaning_with_a_warning() {
-    for (line, meaning) in [
-        ("put k --ignore-value", r#"value: Some("--ignore-value")"#),
-        ("lease revoke 0000000000000010", "id: 10"),
-        ("user add a:b", r#"name: "a:b""#),
-    ] {
-        let cli = parsed(line).unwrap();
-        assert!(format!("{:?}", cli.command).contains(meaning), "{cli:?}");
-        assert_eq!(cli.warnings.len(), 1, "{line}");
+        assert!(parsed(line).is_ok(), "{line}");
     }
 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use kv_client_core::internals::Point;
 use kv_types::{Change, KeyValue};
 
-use super::log::start;
 use super::source::{History, Stamps};
 use crate::args::{Diff, Format, Global};
 use crate::change_table::ChangeTable;
@@ -21,10 +21,13 @@ const HEADER: [&str; 5] = ["change", "revision", "key", "old value", "new value"
 pub(crate) async fn diff(global: &Global, args: &Diff) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let history = History::open(global, &args.backup).await?;
-    let range = prefix_range(args.prefix.as_deref());
+    let range = prefix_range(args.prefix.as_ref());
     let from = match (args.from, args.since) {
         (Some(from), _) => history.revision_of(from).await?,
-        (None, Some(since)) => start(&history, since, history.oldest(&range).await?).await?.max(1),
+        (None, Some(since)) => match history.point(since).await {
+            Point::Revision(revision) => revision.saturating_sub(1).max(1),
+            Point::Time(time) => history.revision_before(time).await?,
+        },
         (None, None) => return Err(Failure::usage("no revision was given", "kvctl diff --help")),
     };
     let to = match args.to.or(args.until) {

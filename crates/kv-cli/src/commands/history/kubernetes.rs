@@ -1,7 +1,5 @@
 //! `revert --namespace` and `--crd`: finds the revisions in which Kubernetes has deleted an object and its contents.
 
-use std::os::unix::ffi::OsStrExt as _;
-
 use kv_client_core::only;
 use kv_kubernetes::{Deletion, is_being_deleted};
 use kv_types::Change;
@@ -18,7 +16,7 @@ const ROOT: &[u8] = b"/registry";
 
 /// Returns the deletion that the arguments name, if any.
 pub(super) fn deletion(args: &Revert) -> Result<Option<Deletion>, Failure> {
-    let root = args.prefix.as_deref().map_or(ROOT, |it| it.as_bytes());
+    let root = args.prefix.as_ref().map_or(ROOT, |it| &it.0);
     let Some(name) = &args.crd else {
         return Ok(args.namespace.as_ref().map(|name| Deletion::namespace(root, name)));
     };

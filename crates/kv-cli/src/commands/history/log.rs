@@ -21,7 +21,7 @@ const HEADER: [&str; 6] = ["revision", "time", "user", "change", "key", "value"]
 pub(crate) async fn log(global: &Global, args: &Log) -> Result<(), Failure> {
     let Log { key, prefix, since, until, filters, backup, long } = args;
     let history = History::open(global, backup).await?;
-    let selection = Selection::new(key.as_deref(), prefix.as_deref(), filters);
+    let selection = Selection::new(key.as_deref(), prefix.as_ref(), filters);
     let output = Output::new(global.output)?;
     let view = View::of_results(global, output.format());
     let mut printer = Printer {
@@ -89,7 +89,7 @@ pub(crate) async fn log(global: &Global, args: &Log) -> Result<(), Failure> {
 }
 
 /// Returns the revision before the first one to print. If the history starts later than `since`, warns and returns its start.
-pub(super) async fn start(history: &History, since: When, oldest: u64) -> Result<u64, Failure> {
+async fn start(history: &History, since: When, oldest: u64) -> Result<u64, Failure> {
     let warning = match (history.point(since).await, history) {
         (Point::Revision(revision), _) if revision > oldest || oldest == 1 => {
             return Ok(revision.saturating_sub(1));

@@ -40,7 +40,7 @@ pub(crate) async fn revert(global: &Global, args: &Revert) -> Result<(), Failure
         }
         None => {
             let selection =
-                Selection::new(args.key.as_deref(), args.prefix.as_deref(), &args.filters);
+                Selection::new(args.key.as_deref(), args.prefix.as_ref(), &args.filters);
             (period(&history, &selection, args).await?, selection)
         }
     };

@@ -7,8 +7,8 @@ use kv_kubernetes::Deletion;
 use kv_types::KeyRange;
 use wildmatch::WildMatch;
 
-use crate::args::Filters;
-use crate::output::{escape, narrate};
+use crate::args::{Filters, Prefix};
+use crate::output::narrate;
 
 pub(super) struct Selection {
     /// The keys to read, which is all that the user needs permission for.
@@ -20,11 +20,11 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    pub(super) fn new(key: Option<&OsStr>, start: Option<&OsStr>, filters: &Filters) -> Self {
+    pub(super) fn new(key: Option<&OsStr>, start: Option<&Prefix>, filters: &Filters) -> Self {
         let range = match (key, start) {
             (Some(key), _) => only(key.as_bytes()),
             (None, None) => prefix(common_prefix(&filters.globs)),
-            (None, Some(start)) => prefix(start.as_bytes()),
+            (None, Some(start)) => start.range(),
         };
         let globs = filters.globs.iter().map(|glob| WildMatch::new(glob)).collect();
         Self { range, globs, by: filters.by.clone(), deletion: None, has_warned: Once::new() }
@@ -80,8 +80,8 @@ impl Selection {
         if self.has_author() {
             narrate("hint: check the name after --by; `kvctl log` with --since shows the users");
         }
-        if let Some(key) = self.range.single_key().filter(|key| key.ends_with(b"/")) {
-            narrate(&format!("hint: for the keys below it, use --prefix {}", escape(key)));
+        if let Some(hint) = self.range.single_key().and_then(|key| Prefix::hint_for(key)) {
+            narrate(&hint);
         }
     }
 }

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kv_client_core::{internals::read_password, prefix};
+use kv_client_core::internals::read_password;
 use kv_types::{BACKUP, OPERATOR, Permission, READER, ROOT, Secret, show_name};
 use serde::Deserialize;
 
+use crate::args::Prefix;
 use crate::failure::Failure;
 use crate::time::nonzero_point;
 
@@ -54,8 +55,9 @@ pub(super) struct User {
 
 impl Role {
     pub(super) fn permissions(&self) -> Vec<Permission> {
-        let read = self.read.iter().map(|it| Permission::Read(prefix(it.as_str())));
-        let write = self.write.iter().map(|it| Permission::Write(prefix(it.as_str())));
+        let read = self.read.iter().map(|it| Permission::Read(Prefix::new(it.as_bytes()).range()));
+        let write =
+            self.write.iter().map(|it| Permission::Write(Prefix::new(it.as_bytes()).range()));
         let all = read.chain(write).chain(self.operate.then_some(Permission::Operate));
         all.chain(self.admin.then_some(Permission::Admin)).collect()
     }
@@ -90,6 +92,11 @@ impl Wanted {
         if let Some(role) = wanted.roles.keys().find(is_built_in) {
             return Err(format!("the role {} is built in", show_name(role)));
         }
+        let has_empty = |role: &Role| role.read.iter().chain(&role.write).any(String::is_empty);
+        if let Some((role, _)) = wanted.roles.iter().find(|(_, role)| has_empty(role)) {
+            let role = show_name(role);
+            return Err(format!("the role {role} has an empty prefix: for every key, write \"*\""));
+        }
         let has_root = wanted.users.values().any(|user| user.roles.contains(ROOT));
         if !(has_root || wanted.users.is_empty() && wanted.roles.is_empty()) {
             return Err("no user has the role root: list one in the file".to_owned());
@@ -117,12 +124,21 @@ mod tests {
     }
 
     #[test]
+    fn prefixes_may_be_written_as_they_are_printed() {
+        let role: Role =
+            serde_json::from_str(r#"{"read": ["a/*", "b/"], "write": ["*"]}"#).unwrap();
+        let printed = Vec::from_iter(role.permissions().iter().map(ToString::to_string));
+        assert_eq!(printed, ["read a/*", "read b/*", "write all keys"]);
+    }
+
+    #[test]
     fn mistakes_are_named() {
         for (text, problem) in [
             (r#"{"user": {}}"#, "unknown field `user`"),
             (r#"{"users": {"a": {"password": "x"}}}"#, "unknown field `password`"),
             (r#"{"users": {"a": {"roles": ["reader"]}}}"#, "no user has the role root"),
             (r#"{"users": {"a": "hunter2"}}"#, "invalid type: string, expected"),
+            (r#"{"roles": {"a": {"write": [""]}}}"#, "the role a has an empty prefix"),
             (r#"{"roles": {"a": {}}}"#, "no user has the role root"),
             (r#"{"roles": {"reader": {}}}"#, "the role reader is built in"),
             (r#"{"restore": {"from": "a", "to": "0"}}"#, "restore.to: revisions start at 1"),

@@ -23,6 +23,7 @@ pub(super) async fn ensure(global: &Global, kv: &Client, source: &Source) -> Res
     let options = RestoreOptions {
         keys: Vec::new(),
         prefixes: Vec::new(),
+        all: false,
         permanent: false,
         skip_users: false,
         margin: None,

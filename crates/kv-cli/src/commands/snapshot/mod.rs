@@ -55,7 +55,7 @@ pub(super) async fn restore(
     restores: Option<&Restores>,
     options: RestoreOptions,
 ) -> Result<(), Failure> {
-    if options.keys.is_empty() && options.prefixes.is_empty() {
+    if options.keys.is_empty() && options.prefixes.is_empty() && !options.all {
         restore::restore(global, output, input, restores, options).await
     } else {
         selected::restore(global, output, input, options).await

@@ -41,9 +41,6 @@ pub(super) async fn save(
     patience: Duration,
     keys: &Keys,
 ) -> Result<(), Failure> {
-    if !force && !global.yes && !is_standard(&file) {
-        may_replace(&file).await?;
-    }
     let (started, covers) = (Instant::now(), SystemTime::now());
     let settings = builder(global).timeout(patience).attempt_timeout(global.timeout);
     let kv = connect(settings).map_err(Failure::Read)?;
@@ -70,6 +67,9 @@ pub(super) async fn save(
         record(global, &kv, covers).await;
         done(&saved).narrate("saved");
         return Ok(());
+    }
+    if !force && !global.yes {
+        may_replace(&file).await?;
     }
     let mut output = Output::new(global.output)?;
     let folder = directory(&file);
@@ -110,12 +110,12 @@ fn open_stream(path: &Path) -> Result<Option<File>, Failure> {
     pipe.transpose().map_err(|error| Failure::io(path.display().to_string(), error))
 }
 
-/// Prompts on a terminal before a file is overwritten. Scripts are not prompted, for compatibility.
+/// Asks before a file is overwritten, unless it is empty, as `mktemp` leaves it.
 pub(crate) async fn may_replace(file: &Path) -> Result<(), Failure> {
-    let is_interactive = io::stdin().is_terminal() && io::stdout().is_terminal();
-    if !is_interactive || !file.is_file() {
+    if !std::fs::metadata(file).is_ok_and(|it| it.is_file() && it.len() > 0) {
         return Ok(());
     }
+    ask::ensure_interactive(&format!("overwrite {}", file.display()))?;
     ask::confirm(&format!("overwrite {}?", file.display()), "nothing was saved").await
 }
 

@@ -12,7 +12,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use kv_backup::snapshot::{Batch, Batches, Head, Input, Reader, Totals};
 use kv_client_core::{
-    Client, ErrorKind, only, prefix,
+    Client, ErrorKind, only,
     transaction::{key, put},
 };
 use kv_jsonl::Object;
@@ -21,7 +21,7 @@ use kv_units::counted;
 
 use super::restore::unchanged;
 use super::{Done, warn_if_exposed};
-use crate::args::{Global, RestoreOptions};
+use crate::args::{Global, Prefix, RestoreOptions};
 use crate::ask;
 use crate::commands::import::is_skipped;
 use crate::commands::{builder, bytes, connect};
@@ -38,8 +38,8 @@ pub(super) async fn restore(
     let started = Instant::now();
     let settings = builder(global).timeout(args.patience).attempt_timeout(global.timeout);
     let kv = connect(settings).map_err(Failure::Write)?;
-    let run =
-        Run { kv, selection: Selection::new(args.keys, args.prefixes), permanent: args.permanent };
+    let prefixes = if args.all { vec![Prefix::default()] } else { args.prefixes };
+    let run = Run { kv, selection: Selection::new(args.keys, prefixes), permanent: args.permanent };
     let (head, totals, plan) = run.plan(&input).await?;
     warn_if_exposed(&run.kv, &head.access).await?;
     if plan.overwritten > 0 && !global.yes {
@@ -67,15 +67,13 @@ pub(super) async fn restore(
 struct Selection(Vec<(String, KeyRange)>);
 
 impl Selection {
-    fn new(keys: Vec<OsString>, prefixes: Vec<OsString>) -> Self {
+    fn new(keys: Vec<OsString>, prefixes: Vec<Prefix>) -> Self {
         let keys = keys.into_iter().map(|it| {
             let name = format!("key \"{}\"", escape(it.as_bytes()));
             (name, only(bytes(it)))
         });
-        let prefixes = prefixes.into_iter().map(|it| {
-            let name = format!("key with prefix \"{}\"", escape(it.as_bytes()));
-            (name, prefix(bytes(it)))
-        });
+        let prefixes =
+            prefixes.into_iter().map(|it| (format!("key with prefix \"{it}\""), it.range()));
         Self(keys.chain(prefixes).collect())
     }
 

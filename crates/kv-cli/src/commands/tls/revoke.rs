@@ -32,6 +32,14 @@ pub(super) async fn revoke(
     let clocks = status.nodes.iter().map(|node| node.details.unix_ms);
     let now_ms = clocks.fold(unix_ms(SystemTime::now()), u64::max);
     let name = user.unwrap_or_default();
+    if certificate.is_none() && access.users.iter().all(|it| it.name != name) {
+        narrate(&format!(
+            "there is no user {}; nothing was revoked\n\
+             hint: check the name; if only certificates have it, run `kvctl user add NAME --no-password` first",
+            show_name(&name)
+        ));
+        return Err(Failure::No);
+    }
     let revocation = match &certificate {
         Some(certificate) => Revocation::Key(&certificate.subject.key),
         None => Revocation::User { name: &name, until: now_ms / 1_000 },
@@ -50,15 +58,11 @@ pub(super) async fn revoke(
         kv.access().add_role(role).await.map_err(Failure::Write)?;
     }
     let user = certificate.as_ref().map_or(Some(&name), |it| it.subject.user.as_ref());
-    match access.users.iter().find(|it| Some(&it.name) == user) {
-        Some(user) if user.has_secret => narrate(&format!(
+    if let Some(user) = access.users.iter().find(|it| Some(&it.name) == user && it.has_secret) {
+        narrate(&format!(
             "the password and the logins of {} stay valid: `kvctl user passwd` ends them",
             show_name(&user.name)
-        )),
-        None if certificate.is_none() => {
-            narrate(&format!("warning: there is no user {}; check the name", show_name(&name)));
-        }
-        Some(_) | None => {}
+        ));
     }
     match &certificate {
         Some(it) if it.is_ca => narrate(
