@@ -124,4 +124,17 @@ pub(crate) struct Revert {
     /// Use several transactions, for more changes than fit into one. Readers may see a partial result.
     #[arg(long)]
     pub(crate) in_batches: bool,
+    #[command(flatten)]
+    pub(crate) liberties: Liberties,
+}
+
+/// The options that let an old value return in a state that it never had.
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct Liberties {
+    /// Restore a value even if its lease has ended: it then never expires.
+    #[arg(long)]
+    pub(crate) permanent: bool,
+    /// Restore a value even if that undoes a transaction only in part.
+    #[arg(long)]
+    pub(crate) partial: bool,
 }

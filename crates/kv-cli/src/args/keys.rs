@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::{At, FromBackup, Prefix, duration};
+use super::{At, FromBackup, Liberties, Prefix, duration};
 use crate::time::{When, point};
 
 #[derive(Args, Debug)]
+#[command(mut_arg("permanent", |option| option.conflicts_with_all(["value", "file", "ttl", "lease"])))]
+#[command(mut_arg("partial", |option| option.conflicts_with_all(["value", "file"])))]
 pub(crate) struct Put {
     /// Key, 1 to 4096 bytes.
     pub(crate) key: OsString,
@@ -19,9 +21,12 @@ pub(crate) struct Put {
     /// Read the value from a file, which must not be empty.
     #[arg(long, value_name = "F")]
     pub(crate) file: Option<PathBuf>,
-    /// Roll back: store the value that the key had at a revision or a time; exit code 1 if it had none. The key keeps its current lease.
+    /// Roll back: store the value that the key had at a revision or a time; exit code 1 if it had none. The key keeps its
+    /// current lease, or else gets the one that it had then.
     #[arg(long, value_name = "WHEN", conflicts_with_all = ["value", "file"], value_parser = point)]
     pub(crate) from_revision: Option<When>,
+    #[command(flatten)]
+    pub(crate) liberties: Liberties,
     /// Write only if the key does not exist; otherwise exit code 1.
     #[arg(long, group = "condition")]
     pub(crate) if_absent: bool,

@@ -47,7 +47,7 @@ pub(crate) use self::files::{
     Nulls, Reading, RestoreOptions, Snapshot,
 };
 pub(crate) use self::global::{Format, Global};
-pub(crate) use self::history::{At, Diff, Filters, FromBackup, Log, Revert};
+pub(crate) use self::history::{At, Diff, Filters, FromBackup, Liberties, Log, Revert};
 pub(crate) use self::keys::{Bounds, Del, Du, Get, Put, Range, ShowValues, Stale};
 pub(crate) use self::limits::{Clients, Events, LimitSubject, Limits, SetLimits};
 pub(crate) use self::prefix::{Prefix, check_separator};
@@ -161,10 +161,14 @@ pub(crate) enum Command {
     /// Return keys to an earlier state, or undo the changes of a period or a user.
     ///
     /// Shows the changes, asks for confirmation, and applies them in one transaction. If the keys have changed in the meantime,
-    /// nothing is written and the exit code is 1. Locks, and keys whose lease has ended, are skipped.
+    /// nothing is written and the exit code is 1. Locks, and values whose lease has ended, are skipped. The exit code is also 1
+    /// if nothing matches the selection, or if every change is skipped.
     #[command(alias = "undo")]
     Revert(Revert),
     /// Edit a value in $EDITOR; exit code 1 if the key changed in the meantime.
+    ///
+    /// The key keeps its lease. A final newline, carriage returns or a byte order mark that the editor adds are not stored.
+    /// Asks before it stores an empty value, or JSON or YAML that the edit has broken. Text that is not stored stays in a file.
     Edit {
         /// Key; created if it does not exist.
         key: OsString,

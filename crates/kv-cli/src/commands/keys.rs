@@ -13,45 +13,37 @@ use kv_types::KeyValue;
 use kv_units::counted;
 
 use super::{
-    builder, bytes, client, connect, consistency, history::History, range, revision_at, revision_of,
+    builder, bytes, client, connect, consistency,
+    history::{History, old_value},
+    range, revision_at,
 };
 use crate::args::{Del, Format, Get, Global, Prefix, Put, ShowValues};
 use crate::ask;
 use crate::failure::Failure;
 use crate::output::{Output, narrate};
 use crate::progress::waiting;
-use crate::{time::When, value::View};
+use crate::value::View;
 
 /// The default timeout for counting and deleting a prefix, which may have millions of keys.
 const PREFIX_TIMEOUT: Duration = Duration::from_secs(300);
 
-pub(crate) async fn put(global: &Global, put: Put) -> Result<(), Failure> {
+pub(crate) async fn put(global: &Global, mut put: Put) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
-    let key = bytes(put.key);
-    let mut keep_lease = put.keep_lease;
-    let value = match (put.value, put.file) {
-        (Some(value), _) if value == "-" => read_value("standard input", io::stdin().lock())?,
-        (Some(value), _) => bytes(value),
-        (None, Some(path)) => {
+    let (kv, key) = (client(global)?, bytes(put.key.clone()));
+    let value = match (put.value.take(), put.file.take(), put.from_revision) {
+        (Some(value), ..) if value == "-" => read_value("standard input", io::stdin().lock())?,
+        (Some(value), ..) => bytes(value),
+        (None, Some(path), _) => {
             let name = path.display().to_string();
             let file = std::fs::File::open(&path);
             read_value(&name, file.map_err(|error| Failure::io(name.clone(), error))?)?
         }
-        (None, None) => match put.from_revision {
-            Some(point) => {
-                let old = item_at(global, &key, point).await?;
-                if put.ttl.is_none() && put.lease.is_none() {
-                    keep_lease = has_lease_to_keep(global, &old).await?;
-                }
-                old.value
-            }
-            None => return Err(Failure::usage("no value was given", "kvctl put --help")),
-        },
+        (None, None, Some(point)) => old_value(&kv, &key, point, &mut put).await?,
+        (None, None, None) => return Err(Failure::usage("no value was given", "kvctl put --help")),
     };
-    let kv = client(global)?;
     let operation = kv.put(key, value);
     let operation = match (put.ttl, put.lease) {
-        _ if keep_lease => operation.keep_lease(),
+        _ if put.keep_lease => operation.keep_lease(),
         (Some(ttl), _) => operation.ttl(ttl),
         (None, Some(lease)) => operation.lease_id(lease),
         (None, None) => operation,
@@ -73,29 +65,6 @@ pub(crate) async fn put(global: &Global, put: Put) -> Result<(), Failure> {
         put.prev,
         put.values,
     )
-}
-
-/// Returns a key as it was at a point in the history.
-async fn item_at(global: &Global, key: &Bytes, point: When) -> Result<KeyValue, Failure> {
-    let kv = client(global)?;
-    let revision = revision_of(&kv, point).await.map_err(Failure::Read)?;
-    let Some(found) = kv.get(key).at(revision).await.map_err(Failure::Read)? else {
-        narrate(&format!("the key did not exist at revision {revision}; nothing was changed"));
-        return Err(Failure::No);
-    };
-    Ok(found)
-}
-
-/// Returns whether the key has a lease now, and warns if only its `old` version had one.
-async fn has_lease_to_keep(global: &Global, old: &KeyValue) -> Result<bool, Failure> {
-    let current = client(global)?.get(&old.key).await.map_err(Failure::Read)?;
-    let has_lease = current.is_some_and(|current| current.lease != 0);
-    if !has_lease && old.lease != 0 {
-        narrate(
-            "warning: the key had a lease then but has none now, so it will not expire; --ttl or --lease sets one",
-        );
-    }
-    Ok(has_lease)
 }
 
 /// Reads a value to its end. If it is larger than any node can accept, only its size is determined, up to a limit, as the input

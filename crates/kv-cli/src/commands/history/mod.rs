@@ -6,6 +6,7 @@ mod log;
 mod plan;
 mod previous;
 mod revert;
+mod rollback;
 mod selection;
 mod source;
 mod splits;
@@ -14,5 +15,6 @@ pub(crate) use self::{
     diff::diff,
     log::log,
     revert::revert,
+    rollback::old_value,
     source::{History, suggest_backup},
 };

@@ -12,13 +12,14 @@ use kv_client_core::{Client, ErrorKind, Stamp, transaction as txn};
 use kv_kubernetes::is_being_deleted;
 use kv_types::{
     Change, KeyValue,
-    revert::{self, Verdict},
+    revert::{self, Action, Verdict},
 };
 use kv_units::counted;
 
 use super::selection::Selection;
 use super::source::{History, READS_MAX, Stamps, read};
-use super::splits::{Fate, warn_about_splits};
+use super::splits::{Fate, refuse_splits};
+use crate::args::Liberties;
 use crate::changes::Preview;
 use crate::failure::Failure;
 use crate::output::{escape, narrate};
@@ -40,8 +41,10 @@ pub(super) struct Period {
 
 /// A key that has a change to undo.
 struct Damage {
-    /// The revision before its latest uninterrupted run of such changes, or 0 if another change has followed them.
+    /// The revision before its latest uninterrupted run of such changes.
     good: u64,
+    /// Whether another change has followed them.
+    is_superseded: bool,
     /// Its current `mod_revision`, or 0 if it does not exist.
     current: u64,
     /// The revisions of its first and its last change to undo.
@@ -55,6 +58,8 @@ pub(super) struct Plan {
     old: Values,
     /// The indexes of the keys to write, each with its new lease, and whether it grows.
     steps: Vec<(usize, u64, bool)>,
+    /// Whether a selected change stays.
+    pub(super) keeps_changes: bool,
 }
 
 /// The write that reverts one key.
@@ -72,6 +77,11 @@ impl Plan {
         self.steps.len()
     }
 
+    /// Returns whether any change is selected, even one that needs no write.
+    pub(super) const fn has_changes(&self) -> bool {
+        !self.damaged.is_empty()
+    }
+
     /// Puts the steps that free space first. No intermediate state then exceeds a limit that the last one meets.
     pub(super) fn shrink_first(&mut self) {
         self.steps.sort_by_key(|(_index, _lease, grows)| *grows);
@@ -79,7 +89,7 @@ impl Plan {
 
     /// Returns the steps from the one at `first` on.
     pub(super) fn steps(&mut self, first: usize) -> impl Iterator<Item = Result<Step, Failure>> {
-        let Self { damaged, old, steps } = self;
+        let Self { damaged, old, steps, .. } = self;
         steps[first..].iter().map(|&(index, lease, _grows)| {
             let ((key, damage), value) = (&damaged[index], old.get(index)?.map(|it| it.value));
             Ok(Step { key: Bytes::copy_from_slice(key), current: damage.current, value, lease })
@@ -96,7 +106,6 @@ struct Exceptions {
     owned: u64,
     terminating: u64,
     foreign: u64,
-    detached: u64,
 }
 
 /// Prints and returns the steps that undo the selected changes, except where that would break a lock or outlive a lease.
@@ -105,13 +114,19 @@ pub(super) async fn plan(
     history: &History,
     selection: &Selection,
     period: Period,
+    liberties: Liberties,
     preview: Preview<'_>,
 ) -> Result<Plan, Failure> {
     let damaged = Vec::from_iter(survey(history, selection, period).await?);
     let mut old =
         history.values(&Vec::from_iter(damaged.iter().map(|(key, it)| (&**key, it.good)))).await?;
-    let mut planner =
-        Planner { kv, preview, leases: BTreeMap::new(), exceptions: Exceptions::default() };
+    let mut planner = Planner {
+        kv,
+        preview,
+        is_permanent: liberties.permanent,
+        leases: BTreeMap::new(),
+        exceptions: Exceptions::default(),
+    };
     let (mut steps, mut fates) = (Vec::new(), Vec::with_capacity(damaged.len()));
     for (first, part) in (0..).step_by(READS_MAX).zip(damaged.chunks(READS_MAX)) {
         let now = part.iter().map(|(key, damage)| async move {
@@ -126,12 +141,17 @@ pub(super) async fn plan(
             let key = Bytes::copy_from_slice(key);
             let size = |item: &Option<KeyValue>| item.as_ref().map(|it| it.value.len());
             let grows = size(&then) > size(&now);
-            let fate = if damage.good == 0 {
+            let is_as_it_was =
+                now.as_ref().map(|it| &it.value) == then.as_ref().map(|it| &it.value);
+            let fate = if !damage.is_superseded {
+                planner.undo(&key, now, then).await?
+            } else if is_as_it_was {
+                // The later change may be an earlier run of this revert.
+                Fate::Unchanged
+            } else {
                 planner.exceptions.changed += 1;
                 planner.preview.push("keep", &key, now.as_ref(), None)?;
                 Fate::Kept
-            } else {
-                planner.undo(&key, now, then).await?
             };
             if let Fate::Written { lease } = fate {
                 steps.push((index, lease, grows));
@@ -140,7 +160,8 @@ pub(super) async fn plan(
         }
     }
     planner.finish()?;
-    if selection.may_split_transactions(fates.contains(&Fate::Kept)) {
+    let keeps_changes = fates.contains(&Fate::Kept);
+    if !liberties.partial && selection.may_split_transactions(keeps_changes) {
         let written = steps.iter().map(|(index, ..)| damaged[*index].1.changes);
         let revisions = written.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
         let fate_of =
@@ -149,10 +170,10 @@ pub(super) async fn plan(
                 Ok(_) | Err(_) => Fate::Kept,
             };
         if let Some(revisions) = revisions {
-            warn_about_splits(history, &selection.range, revisions, fate_of).await?;
+            refuse_splits(history, &selection.range, revisions, fate_of).await?;
         }
     }
-    Ok(Plan { damaged, old, steps })
+    Ok(Plan { damaged, old, steps, keeps_changes })
 }
 
 async fn survey(
@@ -167,14 +188,13 @@ async fn survey(
         let is_selected = revision <= until && selection.matches_author(&stamp);
         match damaged.get_mut(&*key) {
             Some(damage) => {
-                let good = match (is_selected, damage.good) {
-                    (false, _) => 0,
-                    (true, 0) => revision - 1,
-                    (true, good) => good,
-                };
-                let changes =
-                    (damage.changes.0, if is_selected { revision } else { damage.changes.1 });
-                *damage = Damage { good, current, changes };
+                if is_selected {
+                    damage.changes.1 = revision;
+                    if damage.is_superseded {
+                        damage.good = revision - 1;
+                    }
+                }
+                (damage.current, damage.is_superseded) = (current, !is_selected);
             }
             None if is_selected && selection.matches_key(&key) => {
                 // Without an author, this is the key's first change since `after`, and one revision serves all keys.
@@ -182,7 +202,7 @@ async fn survey(
                 // A copy, since the key shares its buffer with many values.
                 damaged.insert(
                     key[..].into(),
-                    Damage { good, current, changes: (revision, revision) },
+                    Damage { good, is_superseded: false, current, changes: (revision, revision) },
                 );
             }
             None => {}
@@ -209,6 +229,7 @@ enum Lease {
 struct Planner<'a> {
     kv: &'a Client,
     preview: Preview<'a>,
+    is_permanent: bool,
     leases: BTreeMap<u64, Lease>,
     exceptions: Exceptions,
 }
@@ -248,7 +269,16 @@ impl Planner<'_> {
         then: Option<KeyValue>,
     ) -> Result<Fate, Failure> {
         let has_ended = |lease| self.leases.get(&lease) == Some(&Lease::Missing);
-        let verdict = revert::plan(key, now.as_ref(), then.as_ref(), has_ended);
+        let had_lease = then.as_ref().is_some_and(|then| then.lease != 0);
+        let mut verdict = revert::plan(key, now.as_ref(), then.as_ref(), has_ended);
+        if self.is_permanent && verdict == Verdict::Expired {
+            verdict = Verdict::Write { action: Action::Create, lease: 0 };
+        } else if !self.is_permanent
+            && had_lease
+            && matches!(verdict, Verdict::Write { lease: 0, .. })
+        {
+            verdict = Verdict::Expired;
+        }
         self.exceptions.locks += u64::from(verdict == Verdict::Lock);
         self.exceptions.expired += u64::from(verdict == Verdict::Expired);
         let (action, lease) = match verdict {
@@ -270,8 +300,6 @@ impl Planner<'_> {
                 narrate(&format!("warning: Kubernetes was already deleting {}", escape(key)));
             }
         }
-        let had_lease = then.as_ref().is_some_and(|then| then.lease != 0);
-        self.exceptions.detached += u64::from(had_lease && lease == 0);
         let target = then.as_ref().map(|then| (&*then.value, lease));
         self.preview.push(action.name(), key, now.as_ref(), target)?;
         Ok(Fate::Written { lease })
@@ -279,8 +307,7 @@ impl Planner<'_> {
 
     fn finish(self) -> Result<(), Failure> {
         self.preview.finish()?;
-        let Exceptions { changed, locks, expired, owned, terminating, foreign, detached } =
-            self.exceptions;
+        let Exceptions { changed, locks, expired, owned, terminating, foreign } = self.exceptions;
         let keys = |count| counted(count, "key");
         let by_hand = "`kvctl put KEY --from-revision WHEN` restores such a key";
         for (count, message) in [
@@ -298,18 +325,11 @@ impl Planner<'_> {
             (
                 expired,
                 format!(
-                    "skipping {} whose lease has ended or is not yours; {by_hand}",
+                    "skipping {} whose lease has ended or is not yours; --permanent restores values without it",
                     keys(expired)
                 ),
             ),
             (foreign, format!("skipping {} whose lease you may not use; {by_hand}", keys(foreign))),
-            (
-                detached,
-                format!(
-                    "warning: {} will not expire, since the earlier lease has ended or is not yours",
-                    keys(detached)
-                ),
-            ),
         ] {
             if count > 0 {
                 narrate(&message);

@@ -45,13 +45,23 @@ pub(crate) async fn revert(global: &Global, args: &Revert) -> Result<(), Failure
         }
     };
     let preview = Preview::new(&mut output, global, args.values);
-    let mut plan = plan(&kv, &history, &selection, period, preview).await?;
+    let mut plan = plan(&kv, &history, &selection, period, args.liberties, preview)
+        .await
+        .map_err(Failure::unfinished)?;
     let to = period.after;
     if plan.len() == 0 {
         let since = if args.to.is_some() { to } else { to + 1 };
         narrate(&format!("nothing to revert since revision {since}"));
+        if plan.keeps_changes {
+            return Err(Failure::No);
+        }
+        // Keys that are as they were make a repeated revert succeed.
+        if plan.has_changes() || !selection.has_author() && selection.has_keys(&kv).await? {
+            return Ok(());
+        }
+        narrate("nothing matches the selection");
         selection.suggest();
-        return Ok(());
+        return Err(Failure::No);
     }
     let keys = counted(plan.len() as u64, "key");
     let what = match args.to {

@@ -1,13 +1,15 @@
 //! [`Selection`]: the keys and the author that `log` and `revert` are limited to.
 
-use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _, sync::Once};
+use std::{ffi::OsStr, future::ready, os::unix::ffi::OsStrExt as _, sync::Once};
 
-use kv_client_core::{Stamp, all, only, prefix};
+use futures::TryStreamExt as _;
+use kv_client_core::{Client, Stamp, all, only, prefix};
 use kv_kubernetes::Deletion;
 use kv_types::KeyRange;
 use wildmatch::WildMatch;
 
 use crate::args::{Filters, Prefix};
+use crate::failure::Failure;
 use crate::output::narrate;
 
 pub(super) struct Selection {
@@ -63,6 +65,12 @@ impl Selection {
         }
         let matches = |glob: &WildMatch| glob.matches(&String::from_utf8_lossy(key));
         self.globs.is_empty() || self.globs.iter().any(matches)
+    }
+
+    /// Returns whether a selected key exists.
+    pub(super) async fn has_keys(&self, kv: &Client) -> Result<bool, Failure> {
+        let keys = kv.range(self.range.clone()).keys_only().stream();
+        keys.try_any(|it| ready(self.matches_key(&it.key))).await.map_err(Failure::Read)
     }
 
     pub(super) fn matches_author(&self, stamp: &Stamp) -> bool {

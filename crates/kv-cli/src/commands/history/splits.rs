@@ -1,13 +1,12 @@
 //! Finds the transactions that a revert would undo only in part, which leaves a state that never existed.
 
 use bytes::Bytes;
-use kv_client_core::all;
 use kv_types::{Change, KeyRange};
 use kv_units::counted;
 
 use super::source::{History, Stamps};
 use crate::failure::Failure;
-use crate::output::{escape, narrate};
+use crate::output::escape;
 use crate::progress::Progress;
 
 /// What a revert does about a change.
@@ -51,8 +50,8 @@ impl Splits {
     }
 }
 
-/// Warns if any revision from `first` to `last` is split. Looks beyond `selected` as far as the user may read.
-pub(super) async fn warn_about_splits(
+/// Fails if any revision from `first` to `last` is split. Looks beyond `selected` as far as the user may read.
+pub(super) async fn refuse_splits(
     history: &History,
     selected: &KeyRange,
     (first, last): (u64, u64),
@@ -71,16 +70,27 @@ pub(super) async fn warn_about_splits(
             .await
             .map(|()| splits)
     };
-    let splits = match find(&all()).await {
-        Err(Failure::Read(_)) => find(selected).await?,
-        splits => splits?,
+    let mut wider = enclosing(selected);
+    let splits = loop {
+        let Some(range) = wider.next() else { break find(selected).await? };
+        match find(&range).await {
+            Err(Failure::Read(_)) => {}
+            splits => break splits?,
+        }
     };
-    if let Some((revision, key)) = splits.example {
-        narrate(&format!(
-            "warning: this undoes {} only in part: revision {revision} also changed {}, which stays as it is",
+    let Some((revision, key)) = splits.example else { return Ok(()) };
+    Err(Failure::usage(
+        format!(
+            "this would undo {} only in part: revision {revision} also changed {}, which would stay as it is",
             counted(splits.count, "transaction"),
             escape(&key)
-        ));
-    }
-    Ok(())
+        ),
+        "revert all of its keys together, with their later changes, or pass --partial",
+    ))
+}
+
+/// Returns the whole store, and then each folder around `range`, since a tenant may read only its own.
+fn enclosing(range: &KeyRange) -> impl Iterator<Item = KeyRange> {
+    let ends = (0..range.start.len()).filter(|end| *end == 0 || range.start[end - 1] == b'/');
+    ends.map(|end| KeyRange::prefix(range.start.slice(..end)))
 }

@@ -1,0 +1,66 @@
+//! `put --from-revision`: finds the old value of one key, under the rules of a revert.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use kv_backup::lease_ttls;
+use kv_client_core::{Client, only};
+use kv_types::Change;
+
+use super::source::{History, Stamps};
+use super::splits::{Fate, refuse_splits};
+use crate::args::Put;
+use crate::commands::revision_of;
+use crate::failure::Failure;
+use crate::output::narrate;
+use crate::progress::Progress;
+use crate::time::When;
+
+/// Returns the value that `key` had at `point`, and sets the lease in `put` unless the user has chosen one.
+pub(crate) async fn old_value(
+    kv: &Client,
+    key: &Bytes,
+    point: When,
+    put: &mut Put,
+) -> Result<Bytes, Failure> {
+    let revision = revision_of(kv, point).await.map_err(Failure::Read)?;
+    let Some(old) = kv.get(key).at(revision).await.map_err(Failure::Read)? else {
+        narrate(&format!("the key did not exist at revision {revision}; nothing was changed"));
+        return Err(Failure::No);
+    };
+    let current = kv.get(key).await.map_err(Failure::Read)?;
+    if put.ttl.is_none() && put.lease.is_none() {
+        put.keep_lease = current.as_ref().is_some_and(|it| it.lease != 0);
+        if !put.keep_lease && old.lease != 0 {
+            let live = lease_ttls(kv, BTreeSet::from([old.lease])).await.map_err(Failure::Read)?;
+            put.lease = live.contains_key(&old.lease).then_some(old.lease);
+            if put.lease.is_none() && !put.liberties.permanent {
+                return Err(Failure::usage(
+                    "the value had a lease, which has ended or is not yours; nothing was changed",
+                    "pass --ttl or --lease, or --permanent for a value that never expires",
+                ));
+            }
+        }
+    }
+    if !put.liberties.partial && current.is_none_or(|it| it.value != old.value) {
+        check_splits(&History::Cluster(kv.clone()), key, revision).await?;
+    }
+    Ok(old.value)
+}
+
+/// Fails if a transaction after `revision` has changed `key` together with another one.
+async fn check_splits(history: &History, key: &Bytes, revision: u64) -> Result<(), Failure> {
+    let (range, newest, mut changes) = (only(key.clone()), history.newest().await?, None);
+    let extend = |Change { revision, .. }, _stamp| {
+        changes.get_or_insert((revision, revision)).1 = revision;
+        Ok(())
+    };
+    history
+        .replay(&range, (revision, newest), Stamps::Unneeded, Progress::new(None), extend)
+        .await?;
+    let Some(changes) = changes else { return Ok(()) };
+    let fate_of = |other: &[u8], _revision| {
+        if other == key { Fate::Written { lease: 0 } } else { Fate::Kept }
+    };
+    refuse_splits(history, &range, changes, fate_of).await
+}
