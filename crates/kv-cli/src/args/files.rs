@@ -2,13 +2,15 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use kv_backup::{BackupError, Keys};
 
 use super::prefix::{Prefix, key_prefix, not_empty};
-use super::{At, ShowValues, Stale, duration};
+use super::{At, KeyForm, ShowValues, Stale, duration};
+use crate::formats::StoredLists;
 
 #[derive(Args, Debug)]
 pub(crate) struct Import {
@@ -18,6 +20,9 @@ pub(crate) struct Import {
     /// Prefix to put before each key of the file, such as app/.
     #[arg(long, value_name = "P", value_parser = key_prefix, conflicts_with_all = ["from_etcd", "from_etcd_snapshot"])]
     pub(crate) prefix: Option<String>,
+    /// How to read the keys of the file; required if one starts with the prefix.
+    #[arg(long, value_name = "FORM", requires = "prefix")]
+    pub(crate) keys: Option<KeyForm>,
     /// Only show the keys that would be created or changed; exit code 1 if there are any.
     #[arg(long, conflicts_with_all = ["from_etcd", "from_etcd_snapshot"])]
     pub(crate) dry_run: bool,
@@ -56,10 +61,13 @@ pub(crate) struct Reading {
     /// What to do with a null or missing value in a YAML or JSON map [default: stop].
     #[arg(long, value_name = "ACTION")]
     pub(crate) nulls: Option<Nulls>,
-    /// How to store a list of a YAML, JSON or TOML map [default: json, with a warning].
+    /// How to store a list of a YAML, JSON or TOML map [default: as the lists under the prefix are stored].
     #[arg(long, value_name = "LAYOUT", conflicts_with = "json_values")]
     pub(crate) lists: Option<Lists>,
-    /// Whether a repeated key and a partial export are errors instead of warnings.
+    /// The lists whose layout applies without `--lists`.
+    #[arg(skip)]
+    pub(crate) stored_lists: Option<Arc<dyn StoredLists>>,
+    /// Whether a field that is not imported is an error instead of a warning.
     #[arg(skip)]
     pub(crate) is_strict: bool,
     /// Whether another file may fill an empty map, so that it is only reported as such.

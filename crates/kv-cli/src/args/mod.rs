@@ -189,7 +189,7 @@ pub(crate) enum Command {
     /// Make the keys under a prefix equal to a file, in one revision.
     ///
     /// Nested names are joined with '/', and values are stored as written. Shows the changes and prompts; in a script, pass
-    /// --yes. Keys that the file does not have are deleted only with --prune.
+    /// --yes. Keys that the file does not have are deleted only with --prune, except for the surplus items of its lists.
     ///
     /// Later files override earlier ones: maps are merged, and lists and other values are replaced.
     ///
@@ -201,7 +201,7 @@ pub(crate) enum Command {
     /// The file may be YAML, JSON, JSON lines, TOML, .env, .properties, CSV, or the output of `consul kv export` or
     /// `etcdctl get -w json`. Nested names are joined with '/'. Fields and columns that are not imported cause a warning.
     ///
-    /// If a key occurs more than once, the last line wins. Leader changes do not interrupt the import; --timeout limits a
+    /// A key may occur only once, except in JSON lines with a rising `mod_revision`. Leader changes do not interrupt the import; --timeout limits a
     /// single request to a single node. If a line cannot be stored within --patience, the import stops with exit code 3; it is
     /// safe to run it again.
     ///

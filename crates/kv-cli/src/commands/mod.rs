@@ -19,6 +19,7 @@ mod import;
 mod keys;
 mod lease;
 mod limit;
+mod lists;
 mod lock;
 mod locks;
 mod members;

@@ -42,7 +42,7 @@ pub(super) fn format(
     comments::strip(head).read_to_end(&mut json)?;
     let json = json.trim_ascii_start();
     let extension = extension(path);
-    // A failed download, such as `404: Not Found`, is often valid YAML.
+    // Broken JSON is often valid YAML.
     let apparent = apparent_format(head).filter(|_| !extension.contains("json"));
     let named = named_format(path);
     // A value such as `id,key,value` looks like a header.
@@ -59,11 +59,6 @@ pub(super) fn format(
         && !json.starts_with(b"{")
         && (first.iter().any(|it| b"=#!".contains(it)) || !csv::has_header(&first))
     {
-        if format == FileFormat::Properties && is_error_page(head) {
-            let hint =
-                "check the step that produces it; if it is correct, pass --format properties";
-            return Err(Stop::file("this does not look like a .properties file", hint));
-        }
         Ok(format)
     } else if is_range_response(head) {
         range_response(head)
@@ -127,11 +122,6 @@ fn extension(path: &Path) -> String {
     let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
     let name = name.trim_suffix(".zst");
     name.rsplit_once('.').map_or("", |(_, extension)| extension).to_owned()
-}
-
-/// Recognizes markup and prose, which Java's syntax would accept as a name, a space and a value.
-fn is_error_page(head: &[u8]) -> bool {
-    head.starts_with(b"<") || !head.iter().any(|it| b"=:#".contains(it))
 }
 
 fn is_snapshot(line: &[u8]) -> bool {

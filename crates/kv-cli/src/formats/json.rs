@@ -77,11 +77,7 @@ pub(super) fn documents(
 }
 
 /// Reads a sequence of etcd's range responses.
-pub(super) fn range_responses(
-    reader: impl BufRead,
-    is_strict: bool,
-    sink: &mut Sink<'_>,
-) -> Result<(), Stop> {
+pub(super) fn range_responses(reader: impl BufRead, sink: &mut Sink<'_>) -> Result<(), Stop> {
     const PARTIAL: &str = "etcd had more keys than this response holds";
     const FIX: &str = "omit --limit to export all of them";
     let mut scanner = Scanner::new(reader);
@@ -92,8 +88,7 @@ pub(super) fn range_responses(
             }
             let place = Place::line(scanner.line());
             match (name, &scanner.value()?[..]) {
-                ("more", b"true") if is_strict => Err(Stop::at(place.line, PARTIAL, FIX)),
-                ("more", b"true") => sink.warn(place, &format!("{PARTIAL}; {FIX}")),
+                ("more", b"true") => Err(Stop::at(place.line, PARTIAL, FIX)),
                 ("header" | "count" | "more", _) => Ok(()),
                 _ => sink.dropped(place, "field", name),
             }
@@ -151,11 +146,10 @@ fn entry(text: &[u8], place: Place, dialect: Dialect, sink: &mut Sink<'_>) -> Re
                 (Dialect::Consul, "flags" | "Flags") if *value == 0 => {}
                 (Dialect::Consul, "namespace" | "Namespace" | "partition" | "Partition")
                     if *value == "default" => {}
-                (Dialect::Own { .. }, "flags") if !sink.ignores(name) => sink.warn(
-                    place,
-                    "the field \"flags\" is not imported; if the values are Consul's base64, pass --format consul to \
-                     decode them, or else pass --ignore flags",
-                )?,
+                (Dialect::Own { .. }, "flags") if !sink.ignores(name) => {
+                    let hint = "pass --format consul to decode them, or --ignore flags to store them as they are";
+                    return Err(Stop::at_place(place, "the values may be Consul's base64", hint));
+                }
                 _ => sink.dropped(place, "field", name)?,
             }
         }
@@ -168,7 +162,7 @@ fn deletion(fields: &mut Fields) -> Option<Result<Entry, Invalid>> {
     let has_value = fields.has("value") || fields.has("value_base64");
     (fields.get("deleted") == Some(&Value::Bool(true)) && !has_value).then(|| {
         let (key, lease) = (fields.required("key", Fields::bytes)?, fields.number("lease")?);
-        Ok(Entry { key, value: Bytes::new(), leased: lease > Some(0) })
+        Ok(Entry { key, value: Bytes::new(), leased: lease > Some(0), revision: revision(fields) })
     })
 }
 
@@ -193,10 +187,16 @@ fn own(fields: &mut Fields, text: &[u8], json_values: bool) -> Result<Entry, Inv
             }
         })?
     };
-    // A lease of another type is left for the warning, since earlier releases imported such lines.
-    let leased =
-        fields.get("lease").is_some_and(Value::is_u64) && fields.number("lease")? > Some(0);
-    Ok(Entry { key, value, leased })
+    Ok(Entry { key, value, leased: has_lease(fields), revision: revision(fields) })
+}
+
+fn revision(fields: &Fields) -> Option<u64> {
+    fields.get("mod_revision")?.as_u64()
+}
+
+/// Takes the id of a lease, which is a string where JSON would round it.
+fn has_lease(fields: &mut Fields) -> bool {
+    fields.value("lease").is_some_and(|id| !id.is_null() && id != 0 && id != "0" && id != "")
 }
 
 /// Returns the field "value" of a valid object as it is written, with the digits of numbers and the order of fields.
@@ -222,14 +222,13 @@ fn consul(fields: &mut Fields) -> Result<Entry, Invalid> {
         decode(value, &fields.required(value, Fields::text)?)?
     };
     let leased = fields.text("Session")?.is_some_and(|session| !session.is_empty());
-    Ok(Entry { key, value, leased })
+    Ok(Entry { key, value, leased, revision: None })
 }
 
 fn etcd(fields: &mut Fields) -> Result<Entry, Invalid> {
     let key = decode("key", &fields.required("key", Fields::text)?)?;
     let value = decode("value", &fields.text("value")?.unwrap_or_default())?;
-    let leased = fields.value("lease").is_some_and(|id| !id.is_null() && id != 0 && id != "0");
-    Ok(Entry { key, value, leased })
+    Ok(Entry { key, value, leased: has_lease(fields), revision: None })
 }
 
 fn decode(name: &str, text: &str) -> Result<Bytes, Invalid> {

@@ -17,6 +17,7 @@ mod csv;
 mod detect;
 mod input;
 mod json;
+mod layout;
 mod map;
 mod scanner;
 mod sink;
@@ -30,6 +31,7 @@ use std::path::{Path, PathBuf};
 use clap::Parser;
 
 use self::input::Input;
+pub(crate) use self::layout::{LAYOUT_FIX, StoredLists, layout};
 pub(crate) use self::map::EMPTY_MAP_FIX;
 use self::sink::Sink;
 pub(crate) use self::sink::{Collection, Entry, Item, Place, Stop};
@@ -73,7 +75,7 @@ pub(crate) fn read(
         FileFormat::Jsonl => json::lines(input.into_reader(), own, sink),
         FileFormat::Json => json::documents(comments::strip(input.into_reader()), own, sink),
         FileFormat::Consul => json::documents(input.into_reader(), json::Dialect::Consul, sink),
-        FileFormat::Etcd => json::range_responses(input.into_reader(), options.is_strict, sink),
+        FileFormat::Etcd => json::range_responses(input.into_reader(), sink),
         FileFormat::JsonMap => map::json(input, options, sink),
         FileFormat::Yaml => map::yaml(input, options, sink),
         FileFormat::Env => map::env(input, options, sink),

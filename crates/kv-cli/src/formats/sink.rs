@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::{fmt, io};
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::args::Reading;
 use crate::failure::Failure;
@@ -14,7 +15,7 @@ const WARNINGS_MAX: usize = 50;
 const QUOTED_CHARS_MAX: usize = 60;
 
 /// A location in a file. Both numbers start at 1.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Place {
     pub(super) line: u64,
     /// The index in a JSON array, which may be on a single line.
@@ -22,7 +23,7 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    pub(super) const fn line(line: u64) -> Self {
+    pub(crate) const fn line(line: u64) -> Self {
         Self { line, entry: None }
     }
 }
@@ -41,6 +42,8 @@ pub(crate) struct Entry {
     pub(crate) value: Bytes,
     /// True if the key had a lease, or a session in Consul.
     pub(crate) leased: bool,
+    /// The revision of the change, if the file may be a stream of changes.
+    pub(crate) revision: Option<u64>,
 }
 
 /// Why an entry is invalid.
@@ -63,13 +66,16 @@ impl From<String> for Invalid {
     }
 }
 
-/// A value that is stored as several keys.
+/// A map or a list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Collection {
     Map,
     /// In a layer, this follows a map that was written without any field.
     EmptyMap,
+    /// A list with a key for each item.
     List,
+    /// A list that is one entry.
+    JsonList,
 }
 
 /// A result of reading a file.
@@ -77,7 +83,7 @@ pub(crate) enum Collection {
 pub(crate) enum Item {
     Entry(Place, Entry),
     /// The name of a map or a list, whose entries follow.
-    Collection(Bytes, Collection),
+    Collection(Place, Bytes, Collection),
     /// A key to delete. The value is empty.
     Deletion(Place, Entry),
     /// An invalid entry. Reading can continue after it.
@@ -99,6 +105,8 @@ pub(crate) enum Stop {
         hint: String,
     },
     Io(io::Error),
+    /// Something other than the file has failed.
+    Failed(Failure),
     /// The consumer wants no more items.
     Cancelled,
 }
@@ -112,20 +120,25 @@ impl Stop {
                 Failure::usage(format!("{name}{place}: {reason}"), hint)
             }
             Self::Io(error) => Failure::io(name, error),
+            Self::Failed(failure) => failure,
             Self::Cancelled => Failure::Interrupted,
         }
     }
 
-    pub(super) fn file(reason: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub(crate) fn file(reason: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::Unreadable { place: None, reason: reason.into(), hint: hint.into() }
     }
 
     pub(super) fn at(line: u64, reason: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self::Unreadable {
-            place: Some(Place::line(line)),
-            reason: reason.into(),
-            hint: hint.into(),
-        }
+        Self::at_place(Place::line(line), reason, hint)
+    }
+
+    pub(crate) fn at_place(
+        place: Place,
+        reason: impl Into<String>,
+        hint: impl Into<String>,
+    ) -> Self {
+        Self::Unreadable { place: Some(place), reason: reason.into(), hint: hint.into() }
     }
 }
 
@@ -188,22 +201,20 @@ impl<'a> Sink<'a> {
     }
 
     /// Warns that a field or column is not imported, unless `--ignore` names it. A strict reader fails on a field, because
-    /// the file may be a configuration that happens to have fields called `key` and `value`.
+    /// the file may be a configuration that happens to have fields called `key` and `value`. Every reader fails on an expiry.
     pub(super) fn dropped(&mut self, place: Place, kind: &str, name: &str) -> Result<(), Stop> {
         if self.ignores(name) {
             return Ok(());
         }
-        let advice = match name.to_ascii_lowercase().as_str() {
-            "ttl" | "expires" | "expiry" => {
-                "the keys will not expire: write them with `kvctl put --ttl`"
-            }
-            "namespace" | "partition" => {
-                "keys of the same name overwrite each other: add it to the key"
-            }
-            _ => "to keep the data, move it into the value",
-        };
         let name = excerpt(name);
         let argument = shlex::try_quote(&name).unwrap_or("NAME".into());
+        let lower = name.to_ascii_lowercase();
+        if lower.starts_with("expir") || lower.split(['_', '-', ' ']).any(|word| word == "ttl") {
+            let hint = format!(
+                "write the keys with `kvctl put --ttl`, or pass --ignore {argument} for keys that never expire"
+            );
+            return Err(Stop::at_place(place, format!("the {kind} {name:?} would be lost"), hint));
+        }
         if self.options.is_strict && kind == "field" {
             let hint = format!(
                 "pass --ignore {argument} to drop it, or --format json-map if every field is a key"
@@ -211,7 +222,7 @@ impl<'a> Sink<'a> {
             return Err(Stop::at(place.line, format!("the field {name:?} would be lost"), hint));
         }
         let text = format!(
-            "the {kind} {name:?} is not imported; {advice}, or pass --ignore {argument} to drop it"
+            "the {kind} {name:?} is not imported; to keep the data, move it into the value, or pass --ignore {argument} to drop it"
         );
         self.warn(place, &text)
     }

@@ -10,9 +10,9 @@ use kv_jsonl::lines::{self, Lines};
 use kv_units::counted;
 
 use crate::args::{Apply, KeyForm, Lists, Reading};
-use crate::commands::import::{is_skipped, prefixed};
+use crate::commands::import::{full_key, is_skipped};
 use crate::failure::Failure;
-use crate::formats::{self, Collection, EMPTY_MAP_FIX, Entry, Item, Stop};
+use crate::formats::{self, Collection, EMPTY_MAP_FIX, Entry, Item, LAYOUT_FIX, Stop};
 use crate::output::{cell, narrate};
 
 /// The limits of all files together, which are held in memory. They exceed those of a transaction, since only changes are written.
@@ -44,12 +44,21 @@ pub(super) struct Wanted {
     pub(super) entries: BTreeMap<Bytes, Bytes>,
     /// The keys that had a lease when they were exported. They are neither written nor pruned.
     pub(super) leased: BTreeSet<Bytes>,
-    pub(super) collections: BTreeMap<Bytes, Collection>,
+    collections: BTreeMap<Bytes, Collection>,
+    /// The entries that are lists.
+    json_lists: BTreeSet<Bytes>,
     /// The name of a file whose keys all start with the prefix.
     pub(super) prefixed_file: Option<String>,
 }
 
 impl Wanted {
+    /// Returns the names of all lists.
+    pub(super) fn lists(&self) -> BTreeSet<Bytes> {
+        let split = self.collections.iter().filter(|(_, kind)| **kind == Collection::List);
+        let whole = self.json_lists.iter().filter(|name| self.entries.contains_key(*name));
+        split.map(|(name, _)| name).chain(whole).cloned().collect()
+    }
+
     /// Merges the maps of a later file into these. Its lists and values replace whatever had their name.
     fn override_with(&mut self, later: Self) {
         for (name, kind) in &later.collections {
@@ -62,11 +71,13 @@ impl Wanted {
             }
         }
         for name in later.entries.keys() {
+            self.json_lists.remove(name);
             if self.collections.remove(name).is_some() {
                 self.remove_children(name);
             }
         }
         self.entries.extend(later.entries);
+        self.json_lists.extend(later.json_lists);
         self.leased.extend(later.leased);
         self.collections.extend(later.collections);
     }
@@ -77,18 +88,23 @@ impl Wanted {
     }
 
     /// Treats the maps that no file has filled like the empty maps of a single file.
-    fn settle_empty_maps(&mut self, lists: Option<Lists>) -> Result<(), Failure> {
+    fn settle_empty_maps(&mut self, args: &Apply) -> Result<(), Failure> {
         for (name, kind) in self.collections.iter().rev() {
             if *kind == Collection::List || self.entries.range(children(name)).next().is_some() {
                 continue;
             }
             let problem = format!("no file gives the map \"{}\" a value", cell(name));
-            if lists == Some(Lists::Keys) {
-                return Err(Failure::usage(problem, EMPTY_MAP_FIX));
-            }
-            narrate(&format!("warning: {problem}; {EMPTY_MAP_FIX}"));
-            if *kind == Collection::EmptyMap {
-                self.entries.insert(name.clone(), "{}".into());
+            let written =
+                if args.keys == Some(KeyForm::Full) { name } else { &name[args.prefix.len()..] };
+            match formats::layout(&args.reading, written)
+                .map_err(|stop| stop.into_failure("the files"))?
+            {
+                None => return Err(Failure::usage(problem, LAYOUT_FIX)),
+                Some(Lists::Keys) => return Err(Failure::usage(problem, EMPTY_MAP_FIX)),
+                Some(Lists::Json) if *kind == Collection::EmptyMap => {
+                    self.entries.insert(name.clone(), "{}".into());
+                }
+                Some(Lists::Json) => {}
             }
         }
         Ok(())
@@ -131,7 +147,7 @@ pub(super) fn load(args: &Apply) -> Result<Wanted, Failure> {
         }
     }
     if args.files.len() > 1 {
-        wanted.settle_empty_maps(args.reading.lists)?;
+        wanted.settle_empty_maps(args)?;
     }
     Ok(wanted)
 }
@@ -141,10 +157,7 @@ fn read(path: &Path, args: &Apply, [entries, collections]: &mut [Size; 2]) -> Re
     let stop =
         |place, reason, hint: &str| Stop::Unreadable { place, reason, hint: hint.to_owned() };
     let prefix = &args.prefix;
-    let full = |key: &Bytes| {
-        if args.keys == Some(KeyForm::Full) { key.clone() } else { prefixed(prefix, key) }
-    };
-    let needs_structure = args.files.len() > 1 || args.reading.lists.is_some();
+    let full = |key: &Bytes| full_key(prefix, args.keys, key);
     let (mut file, options) = (
         Wanted::default(),
         Reading { is_strict: true, is_layer: args.files.len() > 1, ..args.reading.clone() },
@@ -153,7 +166,7 @@ fn read(path: &Path, args: &Apply, [entries, collections]: &mut [Size; 2]) -> Re
     let reader = Lines::open(path).map_err(Stop::Io)?.into_reader();
     formats::read(reader, path, &options, &mut |item| {
         match item {
-            Item::Entry(place, Entry { key, value, leased }) => {
+            Item::Entry(place, Entry { key, value, leased, .. }) => {
                 entries.add(&key, &value).map_err(|reason| stop(Some(place), reason, SPLIT))?;
                 if is_skipped(&key, leased, false) {
                     file.leased.insert(full(&key));
@@ -162,7 +175,10 @@ fn read(path: &Path, args: &Apply, [entries, collections]: &mut [Size; 2]) -> Re
                     return Err(stop(Some(place), reason, "remove one of the two"));
                 }
             }
-            Item::Collection(name, kind) if needs_structure => {
+            Item::Collection(_, name, Collection::JsonList) => {
+                file.json_lists.insert(full(&name));
+            }
+            Item::Collection(_, name, kind) if options.is_layer || kind == Collection::List => {
                 collections.add(&name, &[]).map_err(|reason| stop(None, reason, SPLIT))?;
                 file.collections.extend(
                     Some((full(&name), kind)).filter(|it| it.0.starts_with(prefix.as_bytes())),

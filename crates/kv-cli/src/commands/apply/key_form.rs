@@ -10,7 +10,7 @@ use kv_client_core::Client;
 use super::file::Wanted;
 use crate::args::Apply;
 use crate::failure::Failure;
-use crate::output::{cell, narrate};
+use crate::output::cell;
 
 /// Fails if `--keys` is needed to tell what the user means.
 pub(super) async fn check(kv: &Client, args: &Apply, wanted: &Wanted) -> Result<(), Failure> {
@@ -48,10 +48,7 @@ pub(super) async fn check(kv: &Client, args: &Apply, wanted: &Wanted) -> Result<
             "some keys already start with {prefix}, such as the existing \"{}\"",
             cell(moved)
         );
-        if args.prune {
-            return Err(Failure::usage(problem, hint));
-        }
-        narrate(&format!("warning: {problem}; {hint}"));
+        return Err(Failure::usage(problem, hint));
     }
     Ok(())
 }

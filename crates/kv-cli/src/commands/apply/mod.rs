@@ -4,18 +4,21 @@
 //! 1. Nothing is written unless every file is valid and has content.
 //! 2. The transaction makes exactly the writes of the preview, or none.
 //! 3. A key with a lease belongs to a running client: it keeps its lease, and is never pruned.
+//! 4. A list is one value: no item of an earlier one stays.
 
 mod commit;
 mod file;
 mod key_form;
 mod plan;
 
+use std::sync::Arc;
+
 use kv_jsonl::Object;
 use kv_units::counted;
 
 pub(super) use self::file::Size;
 use self::plan::Plan;
-use super::client;
+use super::{client, lists::ListsUnder};
 use crate::args::{Apply, Format, Global};
 use crate::ask;
 use crate::changes::Preview;
@@ -23,26 +26,22 @@ use crate::failure::Failure;
 use crate::output::{Output, escape, narrate};
 
 /// Shows the changes, asks for confirmation, and applies them.
-pub(crate) async fn apply(global: &Global, args: Apply) -> Result<(), Failure> {
+pub(crate) async fn apply(global: &Global, mut args: Apply) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
+    let kv = client(global)?;
+    args.reading.stored_lists = Some(Arc::new(ListsUnder::new(&kv, &args.prefix, args.keys)));
     let load = tokio::task::spawn_blocking({
         let args = args.clone();
         move || file::load(&args)
     });
     let wanted = load.await.map_err(|error| Failure::io("the file", error.into()))??;
-    let kv = client(global)?;
     key_form::check(&kv, &args, &wanted).await?;
     let preview = Preview::new(&mut output, global, args.values);
     let plan = Plan::new(&kv, &args, wanted, preview).await.map_err(Failure::unfinished)?;
     for step in plan.updated.iter().chain(&plan.unchanged).filter(|it| it.lease != 0) {
         narrate(&format!("warning: {} has a lease, and will expire with it", escape(&step.key)));
     }
-    if let Some(key) = &plan.stale_item {
-        narrate(&format!(
-            "warning: {} is no longer in its list, but stays without --prune",
-            escape(key)
-        ));
-    }
+    plan.check_pruning(&args)?;
     if plan.kept > 0 {
         let reason = if args.prune {
             "keys with a lease are never pruned"

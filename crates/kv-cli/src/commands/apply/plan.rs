@@ -1,18 +1,24 @@
 //! Compares a file with one revision of the store, and shows the difference.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use kv_client_core::{Client, Effect, Error, ErrorKind};
 use kv_types::{KeyRange, KeyValue};
+use kv_units::counted;
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::file::Wanted;
 use crate::args::Apply;
 use crate::changes::Preview;
+use crate::commands::lists::enclosing_lists;
 use crate::failure::Failure;
-use crate::formats::Collection;
 
 /// No node accepts a larger transaction.
 const BYTES_MAX: usize = 16 << 20;
+/// The number of keys up to which an ordinary edit may remove most of a prefix.
+const SMALL_PREFIX_KEYS: usize = 3;
 
 pub(super) const SPLIT_HINT: &str =
     "nothing was applied; split the change, or use `kvctl import`, which is not atomic";
@@ -38,8 +44,10 @@ pub(super) struct Plan {
     pub(super) unchanged: Vec<Step>,
     /// The number of keys that stay although the file does not have them.
     pub(super) kept: u64,
-    /// The first of those that a reader would take for a part of a list.
-    pub(super) stale_item: Option<Bytes>,
+    /// The hashes of the values that `--prune` deletes, as opposed to those that a list replaces.
+    pruned: Vec<u128>,
+    /// The names of the file's lists.
+    lists: BTreeSet<Bytes>,
     /// The size of the writes.
     bytes: usize,
 }
@@ -55,7 +63,8 @@ impl Plan {
             deleted,
             unchanged,
             kept: 0,
-            stale_item: None,
+            pruned: Vec::new(),
+            lists: BTreeSet::new(),
             bytes: 0,
         }
     }
@@ -64,17 +73,13 @@ impl Plan {
     pub(super) async fn new(
         kv: &Client,
         args: &Apply,
-        Wanted { entries, leased, collections, .. }: Wanted,
+        file: Wanted,
         mut preview: Preview<'_>,
     ) -> Result<Self, Failure> {
         let range = kv_client_core::prefix(args.prefix.as_bytes());
         let mut stored = kv.range(range.clone()).stream();
-        let mut plan = Self::empty(range);
-        let mut wanted = entries.into_iter().peekable();
-        let is_in_list = |key: &[u8]| {
-            let mut ends = (0..=key.len()).filter(|end| matches!(key.get(*end), None | Some(b'/')));
-            ends.any(|end| collections.get(&key[..end]) == Some(&Collection::List))
-        };
+        let mut plan = Self { lists: file.lists(), ..Self::empty(range) };
+        let mut wanted = file.entries.into_iter().peekable();
         loop {
             let current = stored.try_next().await.map_err(Failure::Read)?;
             let is_missing = |key: &Bytes| current.as_ref().is_none_or(|it| *key < it.key);
@@ -83,10 +88,7 @@ impl Plan {
             }
             let Some(current) = current else { break };
             let value = wanted.next_if(|(key, _)| *key == current.key).map(|(_, value)| value);
-            if value.is_none() && !args.prune && current.lease == 0 && is_in_list(&current.key) {
-                plan.stale_item.get_or_insert_with(|| current.key.clone());
-            }
-            if value.is_none() && leased.contains(&current.key) {
+            if value.is_none() && file.leased.contains(&current.key) {
                 plan.kept += 1;
             } else {
                 plan.add(args, &mut preview, &current.key, Some(&current), value)?;
@@ -110,6 +112,25 @@ impl Plan {
         self.created.iter().chain(&self.updated)
     }
 
+    /// Fails if the plan prunes so much that the file is more likely incomplete, or something else, such as an error page.
+    pub(super) fn check_pruning(&self, args: &Apply) -> Result<(), Failure> {
+        let (pruned, retained) = (self.pruned.len(), self.updated.len() + self.unchanged.len());
+        let renames = || self.created.iter().any(|it| self.pruned.contains(&xxh3_128(&it.value)));
+        let is_intended = match args.max_delete {
+            Some(max) => pruned <= max,
+            None if pruned <= retained => true,
+            None => pruned + retained <= SMALL_PREFIX_KEYS && (retained > 0 || renames()),
+        };
+        if is_intended {
+            return Ok(());
+        }
+        let keys = counted((pruned + retained) as u64, "key");
+        Err(Failure::usage(
+            format!("refusing to prune {pruned} of {keys} under {}", args.prefix),
+            format!("check that the file is complete; if it is, pass --max-delete {pruned}"),
+        ))
+    }
+
     fn add(
         &mut self,
         args: &Apply,
@@ -123,7 +144,15 @@ impl Plan {
             (None, _) => (&mut self.created, Some("create")),
             (Some(current), Some(value)) if current.value == *value => (&mut self.unchanged, None),
             (Some(_), Some(_)) => (&mut self.updated, Some("update")),
-            (Some(_), None) if args.prune && lease == 0 => (&mut self.deleted, Some("delete")),
+            (Some(_), None)
+                if lease == 0 && enclosing_lists(key).any(|it| self.lists.contains(it)) =>
+            {
+                (&mut self.deleted, Some("delete"))
+            }
+            (Some(current), None) if lease == 0 && args.prune => {
+                self.pruned.push(xxh3_128(&current.value));
+                (&mut self.deleted, Some("delete"))
+            }
             (Some(_), None) => {
                 self.kept += 1;
                 return Ok(());

@@ -12,36 +12,39 @@
 //! 3. Only acknowledged writes are counted.
 //! 4. No key loses its lease silently: lines of keys that had a lease are skipped and counted, unless `--permanent` is given, and
 //!    a key that has a lease in this cluster keeps it.
+//! 5. A file that is empty, truncated or ambiguous, or repeats a key, is refused before the first write. A large or slow pipe is
+//!    refused as soon as that shows.
 //!
 //! Each write is retried until `--patience` has elapsed, across elections and restarts, but takes effect only once. An import
 //! is idempotent, so it is safe to run it again after a failure.
 
+mod census;
 mod dry_run;
+mod file;
+mod source;
 
 use std::collections::{HashMap, VecDeque};
-use std::path::Path;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use futures::executor::block_on;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use kv_client_core::{Client, Effect, Error, ErrorKind, internals::native_lock_of};
-use kv_jsonl::{
-    Object,
-    lines::{self, Lines},
-};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use kv_jsonl::{Object, lines};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::task::spawn_blocking;
 
-use super::{builder, connect, seconds_text};
-use crate::args::{Format, Global, Import, Reading};
+use self::{file::File, source::Source};
+use super::{builder, connect, lists::ListsUnder, seconds_text};
+use crate::args::{Format, Global, Import, KeyForm};
 use crate::failure::{Failure, failed};
-use crate::formats::{self, Entry, Item, Place, Stop};
+use crate::formats::Place;
 use crate::output::{Output, narrate};
-use crate::progress::Progress;
+use crate::progress::{Progress, waiting};
 
 /// The number of lines to read ahead of the puts.
 const LINES_AHEAD: usize = 1024;
@@ -84,19 +87,31 @@ struct Counts {
 }
 
 pub(crate) async fn import(global: &Global, args: Import) -> Result<(), Failure> {
-    let Import { file, etcd, reading, permanent, prefix, .. } = args;
+    let Import { file, etcd, mut reading, permanent, prefix, keys: form, .. } = args;
     let Some(file) = file else { return super::etcd::import(global, etcd, args.patience).await };
     let mut output = Output::new(global.output)?;
     let name = lines::name(&file);
     let settings = builder(global).timeout(args.patience).attempt_timeout(global.timeout);
     let kv = connect(settings).map_err(Failure::Write)?;
-    let source = Lines::open(&file).map_err(|error| Failure::io(name.clone(), error))?;
-    let (size, bytes_read) = (source.bytes(), source.bytes_read());
-    let (sender, lines) = mpsc::channel(LINES_AHEAD);
+    if let Some(prefix) = &prefix {
+        reading.stored_lists = Some(Arc::new(ListsUnder::new(&kv, prefix, form)));
+    }
     let skip_bad = reading.skip_bad;
-    drop(tokio::task::spawn_blocking(move || {
-        read(source, &file, &reading, prefix.as_deref(), permanent, &sender)
-    }));
+    let file =
+        File { path: file, options: reading, prefix: prefix.unwrap_or_default(), form, permanent };
+    let opened = spawn_blocking(move || {
+        let source = Source::open(&file.path)?;
+        let first_pass = source.is_repeatable().then(|| source.lines()).transpose()?;
+        let checked = first_pass.map(|lines| file.check(lines));
+        Ok((file, checked, source.lines()?))
+    });
+    let opened = waiting("checking the file", opened)
+        .await
+        .unwrap_or_else(|error| Err(io::Error::from(error)));
+    let (file, checked, source) = opened.map_err(|error| Failure::io(name.clone(), error))?;
+    let (size, bytes_read) = (source.bytes(), source.bytes_read());
+    let ((sender, lines), reader) = (mpsc::channel(LINES_AHEAD), kv.clone());
+    drop(spawn_blocking(move || file.send(source, checked, &reader, &sender)));
 
     let start = Instant::now();
     let mut run = Run {
@@ -118,7 +133,9 @@ pub(crate) async fn import(global: &Global, args: Import) -> Result<(), Failure>
     let ended = run.work(lines, &progress, &bytes_read).await;
     drop(progress);
     summarise(&mut output, run.counts, start.elapsed())?;
-    ended
+    ended?;
+    // Every line was skipped.
+    if run.counts.written == 0 { Err(Failure::No) } else { Ok(()) }
 }
 
 /// Prints the totals, even if the import failed.
@@ -313,54 +330,9 @@ impl Run {
     }
 }
 
-/// The file thread: parses and sends lines until the file ends or the receiver is dropped.
-fn read(
-    source: Lines,
-    path: &Path,
-    options: &Reading,
-    prefix: Option<&str>,
-    permanent: bool,
-    sender: &mpsc::Sender<Message>,
-) {
-    let budget = Arc::new(Semaphore::new(BYTES_AHEAD as usize));
-    let send = |message| sender.blocking_send(message).map_err(|_closed| Stop::Cancelled);
-    let mut to_warn_of = prefix;
-    let ended = formats::read(source.into_reader(), path, options, &mut |item| {
-        let is_put = matches!(item, Item::Entry(..));
-        let message = match item {
-            Item::Entry(_, entry) | Item::Deletion(_, entry)
-                if is_skipped(&entry.key, entry.leased, permanent) =>
-            {
-                Message::Leased
-            }
-            Item::Entry(place, entry) | Item::Deletion(place, entry) => {
-                let Entry { key, value, .. } = entry;
-                if let Some(prefix) = to_warn_of.take_if(|it| key.starts_with(it.as_bytes())) {
-                    let text = format!(
-                        "the key already starts with {prefix}, so it goes under {prefix}{prefix}"
-                    );
-                    send(Message::Warning(place, text))?;
-                }
-                let key = prefix.map(|prefix| prefixed(prefix, &key)).unwrap_or(key);
-                let bytes =
-                    u32::try_from(key.len() + value.len()).unwrap_or(u32::MAX).min(BYTES_AHEAD);
-                let permit = block_on(Arc::clone(&budget).acquire_many_owned(bytes));
-                let _permit = permit.map_err(|_closed| Stop::Cancelled)?;
-                Message::Line(Line { place, key, value: is_put.then_some(value), _permit })
-            }
-            Item::Collection(..) => return Ok(()),
-            Item::Invalid { place, reason, fix } => Message::Invalid { place, reason, fix },
-            Item::Warning(place, text) => Message::Warning(place, text),
-        };
-        send(message)
-    });
-    if let Err(stop) = ended {
-        // The receiver is gone if the import has already failed.
-        drop(send(Message::Failed(stop.into_failure(&lines::name(path)))));
-    }
-}
-
-pub(super) fn prefixed(prefix: &str, key: &[u8]) -> Bytes {
+/// Returns the key under which an entry of a file is stored.
+pub(super) fn full_key(prefix: &str, form: Option<KeyForm>, key: &[u8]) -> Bytes {
+    let prefix = if form == Some(KeyForm::Full) { "" } else { prefix };
     [prefix.as_bytes(), key].concat().into()
 }
 

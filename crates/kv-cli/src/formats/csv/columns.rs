@@ -104,7 +104,7 @@ impl Columns {
         let value = self.cell(row, quoted, self.value, "value")?;
         let lease = self.lease.and_then(|index| row.cells.get(index));
         let leased = lease.is_some_and(|id| !matches!(id.trim_ascii(), b"" | b"0"));
-        Ok(Entry { key, value, leased })
+        Ok(Entry { key, value, leased, revision: None })
     }
 
     fn cell(&self, row: &Row, quoted: &[bool], index: usize, role: &str) -> Result<Bytes, Invalid> {

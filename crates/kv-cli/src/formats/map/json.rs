@@ -32,7 +32,7 @@ fn field<R: BufRead>(
     let (line, keeps_json) = (scanner.line(), keys.keeps_json());
     match scanner.peek()? {
         Some(b'{') if !keeps_json => keys.map(line, name, |keys| object(scanner, keys)),
-        Some(b'[') if keys.splits_lists() => keys.list(line, name, |keys| {
+        Some(b'[') if keys.splits_list(line, name)? => keys.list(line, name, |keys| {
             let mut count = 0_u64;
             scanner.array(|scanner| {
                 count += 1;

@@ -9,19 +9,17 @@ use serde::de::IgnoredAny;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::args::{Lists, Nulls, Reading};
+use crate::formats::layout::{LAYOUT_FIX, layout};
 use crate::formats::sink::{Collection, Entry, Invalid, Item, Place, Sink, Stop, excerpt};
 
 /// The maximum nesting of maps and lists, which bounds the recursion.
 pub(super) const DEPTH_MAX: usize = 64;
 /// The number of names that are remembered, so that a streamed file needs bounded memory.
 pub(super) const NAMES_MAX: usize = 1_000_000;
-/// The number of empty maps that are named, so that they do not crowd out other warnings.
-const EMPTY_MAPS_MAX: u64 = 20;
 
 const NULL_FIX: &str = "put the value in quotes, or choose --nulls empty or --nulls skip";
 pub(crate) const EMPTY_MAP_FIX: &str = "write `true` if it turns a feature on, as Traefik's `tls` does; otherwise remove it, or write \"{}\" in quotes";
 const DOCUMENTS_FIX: &str = "save each document as a file, and pass those that you need to `kvctl apply`: later files override earlier ones";
-const LISTS_HINT: &str = "each list is stored as one JSON value; pass --lists keys for a key per item, as Traefik and confd need, or --lists json to confirm";
 const EXPORTED_JSON_HINT: &str = "this export has a JSON list or {} as a string, which stays one value; remove its quotes, and those of any others, for --lists keys to apply";
 pub(super) const TAG_FIX: &str =
     "remove the tag; if the ! belongs to the value, put all of it in quotes";
@@ -41,22 +39,16 @@ pub(super) enum Value {
     },
 }
 
-#[derive(Clone, Copy)]
-struct Definition {
-    line: u64,
-    is_nested: bool,
-}
-
-/// The latest definition of each name, by its hash.
+/// The line of the latest definition of each name, by its hash.
 #[derive(Default)]
-struct Names(HashMap<u128, Definition>);
+struct Names(HashMap<u128, u64>);
 
 impl Names {
-    /// Records a definition, and returns the previous one.
-    fn define(&mut self, name: &str, definition: Definition) -> Option<Definition> {
+    /// Records a definition, and returns the line of the previous one.
+    fn define(&mut self, name: &str, line: u64) -> Option<u64> {
         let hash = xxh3_128(name.as_bytes());
         if self.0.len() < NAMES_MAX {
-            self.0.insert(hash, definition)
+            self.0.insert(hash, line)
         } else {
             self.0.get(&hash).copied()
         }
@@ -78,7 +70,6 @@ pub(super) struct Keys<'a, 'b> {
     keys: Names,
     /// The number of entries so far, valid or not.
     entries: u64,
-    empty_maps: u64,
     /// The line on which the current document starts, unless it is the first.
     document: u64,
 }
@@ -95,7 +86,6 @@ impl<'a, 'b> Keys<'a, 'b> {
             siblings,
             keys,
             entries: 0,
-            empty_maps: 0,
             document: 0,
         }
     }
@@ -105,9 +95,16 @@ impl<'a, 'b> Keys<'a, 'b> {
         self.options.json_values
     }
 
-    /// Returns whether each item of a list gets a key.
-    pub(super) fn splits_lists(&self) -> bool {
-        self.options.lists == Some(Lists::Keys)
+    /// Returns whether each item of a list in the current map gets a key.
+    pub(super) fn splits_list(&self, line: u64, name: &str) -> Result<bool, Stop> {
+        Ok(self.layout(line, &format!("{}{name}", self.path), "list")? == Lists::Keys)
+    }
+
+    fn layout(&self, line: u64, key: &str, kind: &str) -> Result<Lists, Stop> {
+        layout(self.options, key.as_bytes())?.ok_or_else(|| {
+            let reason = format!("cannot tell how to store the {kind} {:?}", excerpt(key));
+            Stop::at(line, reason, LAYOUT_FIX)
+        })
     }
 
     /// Starts a document, which may add keys to the maps of earlier ones.
@@ -144,25 +141,19 @@ impl<'a, 'b> Keys<'a, 'b> {
         let key = format!("{}{name}", self.path);
         if self.options.is_layer {
             return if fields == 0 {
-                self.sink.item(Item::Collection(key.into(), Collection::EmptyMap))
+                self.sink.item(Item::Collection(
+                    Place::line(line),
+                    key.into(),
+                    Collection::EmptyMap,
+                ))
             } else {
                 Ok(())
             };
         }
-        if self.splits_lists() {
+        if self.layout(line, &key, "empty map")? == Lists::Keys {
             let problem = "is a map without values, so no key would show that it exists";
             return self.emit(line, key, Value::Invalid { problem, fix: EMPTY_MAP_FIX }, None);
         }
-        let result = if fields == 0 {
-            "is stored as {}, which its reader may ignore"
-        } else {
-            "gets no key"
-        };
-        let text = format!("the empty map {:?} {result}; {EMPTY_MAP_FIX}", excerpt(&key));
-        self.empty_maps += 1;
-        let text =
-            if self.empty_maps > EMPTY_MAPS_MAX { "further maps are empty too" } else { &text };
-        self.sink.warn(Place::line(line), text)?;
         if fields == 0 { self.emit(line, key, Value::Text("{}".into()), None) } else { Ok(()) }
     }
 
@@ -193,11 +184,11 @@ impl<'a, 'b> Keys<'a, 'b> {
             return Err(Stop::at(line, reason, "shorten the key"));
         }
         // Some parsers would merge the two maps, and others would drop the first.
-        if let Some(earlier) = self.siblings.define(name, Definition { line, is_nested: true }) {
-            return Err(Stop::at(line, repeated(&key, earlier.line), "merge the two definitions"));
+        if let Some(earlier) = self.siblings.define(name, line) {
+            return Err(Stop::at(line, repeated(&key, earlier), "merge the two definitions"));
         }
         let path = if name.ends_with('/') { key.clone() } else { format!("{key}/") };
-        self.sink.item(Item::Collection(key.into(), kind))?;
+        self.sink.item(Item::Collection(Place::line(line), key.into(), kind))?;
         let outer = (mem::replace(&mut self.path, path), mem::take(&mut self.siblings));
         self.depth += 1;
         read(self)?;
@@ -209,7 +200,7 @@ impl<'a, 'b> Keys<'a, 'b> {
 
     /// Adds a field of the current map.
     pub(super) fn value(&mut self, line: u64, name: &str, value: Value) -> Result<(), Stop> {
-        let sibling = self.siblings.define(name, Definition { line, is_nested: self.depth > 0 });
+        let sibling = self.siblings.define(name, line);
         self.emit(line, format!("{}{name}", self.path), value, sibling)
     }
 
@@ -218,31 +209,26 @@ impl<'a, 'b> Keys<'a, 'b> {
         line: u64,
         key: String,
         value: Value,
-        sibling: Option<Definition>,
+        sibling: Option<u64>,
     ) -> Result<(), Stop> {
-        let (place, is_nested) = (Place::line(line), self.depth > 0);
-        if let Some(earlier) = sibling.or(self.keys.define(&key, Definition { line, is_nested })) {
-            let reason = repeated(&key, earlier.line);
-            // Only a flat file can be read as a sequence of writes.
-            if self.options.is_strict || is_nested || earlier.is_nested {
-                let invalid = if earlier.line < self.document {
-                    Invalid::new(
-                        format!("the file has several documents, and {reason}"),
-                        DOCUMENTS_FIX,
-                    )
-                } else {
-                    Invalid::new(reason, "remove one of the two")
-                };
-                self.entries += 1;
-                return self.sink.entry(place, Err(invalid));
-            }
-            self.sink.warn(place, &format!("{reason}; the last value wins"))?;
+        let place = Place::line(line);
+        if let Some(earlier) = sibling.or(self.keys.define(&key, line)) {
+            let reason = repeated(&key, earlier);
+            return Err(if earlier < self.document {
+                Stop::at(
+                    line,
+                    format!("the file has several documents, and {reason}"),
+                    DOCUMENTS_FIX,
+                )
+            } else {
+                Stop::at(line, reason, "remove one of the two")
+            });
         }
-        if matches!(value, Value::List(_)) && self.options.lists.is_none() {
-            self.sink.warn(place, LISTS_HINT)?;
+        if matches!(value, Value::List(_)) {
+            self.sink.item(Item::Collection(place, key.clone().into(), Collection::JsonList))?;
         }
         if self.is_export
-            && self.splits_lists()
+            && self.options.lists == Some(Lists::Keys)
             && matches!(&value, Value::Text(text) if is_stored_collection(text))
         {
             self.sink.warn(place, EXPORTED_JSON_HINT)?;
@@ -259,7 +245,10 @@ impl<'a, 'b> Keys<'a, 'b> {
             (Value::Invalid { problem, fix }, _) => invalid(problem, fix),
         };
         self.entries += 1;
-        self.sink.entry(place, value.map(|value| Entry { key: key.into(), value, leased: false }))
+        self.sink.entry(
+            place,
+            value.map(|value| Entry { key: key.into(), value, leased: false, revision: None }),
+        )
     }
 }
 

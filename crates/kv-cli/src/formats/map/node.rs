@@ -37,7 +37,7 @@ impl Field {
                 return keys
                     .map(*line, name, |keys| fields.iter().try_for_each(|it| it.add_to(keys)));
             }
-            Node::List(items) if keys.splits_lists() => {
+            Node::List(items) if keys.splits_list(*line, name)? => {
                 let item = |(index, value): (usize, &Node)| Self {
                     line: *line,
                     name: index.to_string().into(),

@@ -18,12 +18,12 @@ fn yaml_and_json_give_the_same_keys() {
         "no={}",
         "dir/a=[]",
     ];
-    let warnings = ["warning…--lists keys", "warning…the empty map \"no\" is stored as {}"];
     for (name, text) in [("a.yml", yaml), ("-", yaml), ("a.jsonc", json), ("-", json)] {
+        let name = &format!("{name} --lists json");
         for ending in ["\n", "\r\n", "\r"] {
-            check(name, text.replace('\n', ending), &pairs, &warnings);
+            check(name, text.replace('\n', ending), &pairs, &[]);
         }
-        check(name, utf16(text, u16::to_le_bytes), &pairs, &warnings);
+        check(name, utf16(text, u16::to_le_bytes), &pairs, &[]);
     }
 }
 
@@ -117,21 +117,17 @@ fn nulls_need_a_decision() {
     for text in ["a:\n  b: null\nc: 1", "a:\n  b:\nc: 1", r#"{"a":{"b":null},"c":1}"#] {
         check("-", text, &[], &["\"a/b\"…--nulls"]);
         check("- --nulls empty", text, &["a/b=", "c=1"], &[]);
-        check("- --nulls skip", text, &["c=1"], &["the empty map \"a\" gets no key"]);
+        check("- --nulls skip --lists json", text, &["c=1"], &[]);
     }
 }
 
 #[test]
-fn only_flat_files_may_repeat_a_key() {
-    for text in ["a: 1\na: 2", "{\"a\":\"1\",\n\"a\":\"2\"}", "a=1\na=2"] {
-        check(
-            "-",
-            text,
-            &["a=1", "a=2"],
-            &["warning…already defined on line 1; the last value wins"],
-        );
-    }
+fn no_file_may_repeat_a_key() {
     for text in [
+        "a: 1\na: 2",
+        "{\"a\":\"1\",\n\"a\":\"2\"}",
+        "a=1\na=2",
+        "a: 1\n---\na: 2",
         "a/b: 1\na: {b: 2}",
         "a: {b: 1}\na/b: 2",
         "a: {b: 1}\na: {c: 2}",
@@ -143,7 +139,6 @@ fn only_flat_files_may_repeat_a_key() {
         check("-", text, &[], &["is already defined on line 1"]);
     }
     check("-", "a: {b: 1}\n---\na: {c: 2}\n---\n", &["a/b=1", "a/c=2"], &["several documents"]);
-    check("-", "a: 1\n---\na: 2", &["a=1", "a=2"], &["several documents", "the last value wins"]);
 }
 
 #[test]
@@ -328,21 +323,6 @@ fn properties_are_read_as_java_reads_them() {
     check("a.properties", "a=1\nb=C:\\users", &[], &["invalid line 2"]);
 }
 
-#[test]
-fn error_page_is_not_a_properties_file() {
-    for text in [
-        "<html lang=\"en\"><body>502 Bad Gateway</body></html>\n",
-        "\u{feff}\n<?xml version=\"1.0\"?>\n<Error><Code>NoSuchKey</Code></Error>",
-        "Not Found",
-        "404 page not found\n",
-    ] {
-        check("a.properties", text, &[], &["error…--format properties"]);
-    }
-    check("a.properties --format properties", "host db1", &["host=db1"], &[]);
-    check("a.properties", "host db1\nport: 1", &["host=db1", "port=1"], &[]);
-    check("a.properties", "banner=<b>", &["banner=<b>"], &[]);
-}
-
 proptest! {
     #![proptest_config(ProptestConfig {
         rng_seed: RngSeed::Fixed(1),
@@ -354,7 +334,7 @@ proptest! {
     fn strings_survive_in_maps_and_lists(text in r#"[a/*,\]}"\\\n #é]{0,12}"#) {
         let file = serde_json::json!({"a": {"b": text, "c": [text, text]}});
         let expected = [format!("a/b={text}"), format!("a/c={}", file["a"]["c"])];
-        for name in ["a.json", "a.yaml"] {
+        for name in ["a.json --lists json", "a.yaml --lists json"] {
             prop_assert_eq!(&read_text(name, format!("{file:#}")).pairs(), &expected);
         }
     }

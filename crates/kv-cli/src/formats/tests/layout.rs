@@ -12,7 +12,7 @@ fn each_item_gets_a_key_in_every_format() {
     ] {
         check(&format!("{name} --lists keys"), text, &pairs, &[]);
         let values = ["none=[]", "grid=[[1],[2]]", r#"servers=[{"url":"a"},{"url":"b"}]"#];
-        check(name, text, &values, &["warning line 1…--lists keys"]);
+        check(name, text, &[], &["error line 1…\"none\"…--lists keys"]);
         check(&format!("{name} --lists json"), text, &values, &[]);
         check(&format!("{name} --json-values"), text.replace(",]", "]"), &values, &[]);
     }
@@ -29,10 +29,9 @@ fn map_without_keys_is_never_silent() {
     ] {
         check(&format!("{name} --lists keys"), text, &[], &["invalid line 1…\"tls\"…write `true`"]);
     }
-    check("a.yml --lists json", "tls: {}", &["tls={}"], &["warning…\"tls\"…write `true`"]);
-    check("a.yml --nulls skip", "tls: {options: ~}", &[], &["warning…\"tls\" gets no key"]);
-    let many = String::from_iter((0..99).map(|it| format!("a{it}: {{}}\n"))) + "b: []";
-    assert!(read_text("a.yml", many).messages.last().unwrap().contains("--lists keys"));
+    check("a.yml --lists json", "tls: {}", &["tls={}"], &[]);
+    check("a.yml", "tls: {}", &[], &["error…empty map \"tls\"…--lists keys"]);
+    check("a.yml --nulls skip", "tls: {options: ~}", &[], &["error…empty map \"tls\""]);
     check("a.yml --lists keys", "tls: '{}'", &["tls={}"], &[]);
 }
 

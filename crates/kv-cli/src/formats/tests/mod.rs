@@ -25,7 +25,7 @@ struct Outcome {
 impl Outcome {
     /// Formats the entries as `key=value`, with `*` after those that had a lease.
     fn pairs(&self) -> Vec<String> {
-        let pair = |Entry { key, value, leased }: &Entry| {
+        let pair = |Entry { key, value, leased, .. }: &Entry| {
             let [key, value] = [key, value].map(|it| String::from_utf8_lossy(it));
             format!("{key}={value}{}", if *leased { "*" } else { "" })
         };
@@ -133,7 +133,12 @@ fn csv_reports_what_it_leaves_out() {
     check("-", titled, &["a=1"], &["warning line 1: skipped the text that precedes the header"]);
     let extra = ",key,value,TTL\n,a,1,\n0,b,2,60\n1,c,3,60\n";
     let pairs = ["a=1", "b=2", "c=3"];
-    check("-", extra, &pairs, &["line 3…--ignore 1", "line 3…\"ttl\"…not expire…--ignore ttl"]);
+    check(
+        "-",
+        extra,
+        &["a=1"],
+        &["warning line 3…--ignore 1", "error line 3…\"ttl\"…--ignore ttl"],
+    );
     check("- --ignore TTL --ignore 1", extra, &pairs, &[]);
     check("-", "key, value\na, 1\n", &["a=1"], &["warning line 2…removed"]);
     check("-", "key,value\na, 1\n", &["a= 1"], &["warning line 2…kept"]);
@@ -163,9 +168,9 @@ fn json_lines_keep_working_whatever_the_name() {
     check("keys.csv --ignore header", line, &["a=1"], &[]);
     check("- --skip-bad", format!("key,value\n{line}"), &["a=1"], &["invalid line 1", "header"]);
     check("-", r#"{"key_base64":"YQ==","value":"","lease":57}"#, &["a=*"], &[]);
-    check("-", r#"{"key":"a","value":"","lease":"57"}"#, &["a="], &["\"lease\" is not imported"]);
-    let lines = "\n{\"key\":\"a\",\"value\":\"1\",\"ttl\":5}\n".repeat(2);
-    check("-", lines, &["a=1", "a=1"], &["warning line 2…--ignore ttl"]);
+    check("-", r#"{"key":"a","value":"","lease":"57"}"#, &["a=*"], &[]);
+    let lines = "\n{\"key\":\"a\",\"value\":\"1\",\"note\":5}\n".repeat(2);
+    check("-", lines, &["a=1", "a=1"], &["warning line 2…--ignore note"]);
 }
 
 #[test]
@@ -199,7 +204,7 @@ fn arrays_are_decoded_only_if_they_are_consuls() {
     let api =
         r#"[{"LockIndex":1,"Key":"a","Flags":0,"Value":null,"Session":"s","Namespace":"default"}]"#;
     check("-", api, &["a=*"], &[]);
-    check("-", r#"{"key":"a","flags":0,"value":"MQ=="}"#, &["a=MQ=="], &["--format consul"]);
+    check("-", r#"{"key":"a","flags":0,"value":"MQ=="}"#, &[], &["error…--format consul"]);
 
     let ambiguous = r#"[{"key":"a","value":"MQ=="}]"#;
     check("-", ambiguous, &[], &["error…--format consul…--format json"]);
@@ -222,7 +227,7 @@ fn reads_etcd_responses() {
         &[],
     );
     let gateway = r#","kvs":[{"key":"YQ==","value":"MQ==","lease":"7"}],"more":true"#;
-    check("-", response(gateway), &["a=1*"], &["warning…--limit"]);
+    check("-", response(gateway), &["a=1*"], &["error…--limit"]);
     let keys_only = response(r#","kvs":[{"key":"YQ==","version":1}]"#);
     check("-", &keys_only, &[], &["error…--keys-only…--format etcd"]);
     check("- --format etcd", &keys_only, &["a="], &[]);
