@@ -30,6 +30,7 @@ mod progress;
 mod silence;
 mod time;
 mod value;
+mod warning;
 
 use std::process::ExitCode;
 
@@ -47,7 +48,7 @@ pub fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return usage(&error),
     };
-    cli.warnings.iter().for_each(|warning| narrate(warning));
+    cli.warnings.iter().for_each(|(warning, text)| warning.print(text));
     let json = cli.global.output == Some(Format::Json);
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,

@@ -1,16 +1,17 @@
 //! Warnings about options that have no effect in combination with others.
 //!
-//! Earlier releases accepted these combinations silently, and they are harmless, so they are not errors.
+//! These combinations are harmless, so they are not errors.
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
 use super::{FileFormat, Workload};
+use crate::warning::Warning;
 
 const CSV_OPTIONS: &[&str] = &["key_column", "value_column", "no_header", "delimiter"];
 
 /// Returns a warning for each option on the command line that the command ignores.
-pub(super) fn warnings(matches: &ArgMatches) -> Vec<String> {
+pub(super) fn warnings(matches: &ArgMatches) -> Vec<(Warning, String)> {
     let Some((command, matches)) = matches.subcommand() else { return Vec::new() };
     let has = |id: &str| matches.value_source(id) == Some(ValueSource::CommandLine);
     let is_workload = |workload| matches.get_one::<Workload>("workload") == Some(&workload);
@@ -37,7 +38,10 @@ pub(super) fn warnings(matches: &ArgMatches) -> Vec<String> {
     let mut warnings = Vec::new();
     for (_, options, when) in rules.iter().filter(|(is_used, ..)| !is_used) {
         for option in options.iter().filter(|option| has(option)) {
-            warnings.push(format!("warning: --{} has no effect {when}", option.replace('_', "-")));
+            warnings.push((
+                Warning::IgnoredOption,
+                format!("--{} has no effect {when}", option.replace('_', "-")),
+            ));
         }
     }
     warnings
@@ -64,7 +68,8 @@ mod tests {
             ("bench put --watchers 5", Some("--watchers")),
         ] {
             let cli = parse(format!("kvctl {line}").split(' ').map(Into::into).collect()).unwrap();
-            let options: Vec<_> = cli.warnings.iter().flat_map(|it| it.split(' ').nth(1)).collect();
+            let options: Vec<_> =
+                cli.warnings.iter().flat_map(|it| it.1.split(' ').next()).collect();
             assert_eq!(options, Vec::from_iter(expected), "{line}");
         }
     }

@@ -34,6 +34,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
 
 use crate::time::{When, nonzero_point};
+use crate::warning::Warning;
 
 pub(crate) use self::access::{
     Auth, NewSecret, PermissionArgs, PermissionKind, Role, RolePermission, User,
@@ -104,7 +105,7 @@ pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,
     #[arg(skip)]
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<(Warning, String)>,
 }
 
 #[derive(Subcommand, Debug)]

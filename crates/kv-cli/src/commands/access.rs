@@ -20,6 +20,7 @@ use crate::ask;
 use crate::failure::Failure;
 use crate::login;
 use crate::output::{Output, narrate};
+use crate::warning::Warning;
 
 /// Without mandatory TLS, nodes do not authenticate their peers. Those before release 0.7.0 do not report `tls.required`.
 pub(super) const OPEN_PEER_PORT_WARNING: &str = "warning: anyone who can reach a peer port can bypass authentication until \
@@ -35,8 +36,8 @@ pub(super) async fn split_user(global: &mut Global) {
     if io::stdin().is_terminal() {
         let login = builder(global).credentials(Credentials::password(name, password));
         if let Err(error) = login.connect().await {
-            narrate(&format!(
-                "warning: --user is taken as one name, since it did not work as NAME:PASSWORD: {error}"
+            Warning::UserWithColon.print(format!(
+                "--user is taken as one name, since it did not work as NAME:PASSWORD: {error}"
             ));
             return;
         }
@@ -251,7 +252,7 @@ fn check_deny(report: &AccessReport, name: &str, denied: &Permission) -> Result<
         ));
     }
     for other in role.permissions.iter().filter(|it| *it != denied && overlap(it, denied)) {
-        narrate(&format!("warning: role {name} still permits to {other}"));
+        Warning::OverlappingPermission.print(format!("role {name} still permits to {other}"));
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ use super::client;
 use crate::args::{Format, Global, LimitSubject, Limits, SetLimits};
 use crate::failure::Failure;
 use crate::output::{Output, escape, narrate};
+use crate::warning::Warning;
 
 /// How often a count is checked, and after how many checks the wait is mentioned.
 const COUNT_POLL: Duration = Duration::from_millis(50);
@@ -67,8 +68,8 @@ async fn set(output: Output, kv: &Client, args: &SetLimits) -> Result<(), Failur
         usage.iter().filter(|it| it.used.is_some_and(|used| used > it.limit.max))
     {
         let name = limit.resource.name();
-        narrate(&format!(
-            "warning: the usage is above the limit `{name}` already; nothing is removed, but it cannot grow"
+        Warning::OverLimit.print(format!(
+            "the usage is above the limit `{name}` already; nothing is removed, but it cannot grow"
         ));
     }
     print(output, &usage)

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::args::Reading;
 use crate::failure::Failure;
+use crate::warning::Warning;
 
 /// The maximum number of distinct warnings for a file.
 const WARNINGS_MAX: usize = 50;
@@ -92,7 +93,7 @@ pub(crate) enum Item {
         reason: String,
         fix: &'static str,
     },
-    Warning(Place, String),
+    Warning(Warning, Place, String),
 }
 
 /// Why reading ended early.
@@ -186,14 +187,14 @@ impl<'a> Sink<'a> {
     }
 
     /// Emits a warning, unless it was already emitted for an earlier place.
-    pub(super) fn warn(&mut self, place: Place, text: &str) -> Result<(), Stop> {
+    pub(super) fn warn(&mut self, warning: Warning, place: Place, text: &str) -> Result<(), Stop> {
         if self.warned.len() > WARNINGS_MAX || self.warned.contains(text) {
             return Ok(());
         }
         self.warned.insert(text.to_owned());
         let text =
             if self.warned.len() > WARNINGS_MAX { "further warnings are omitted" } else { text };
-        self.item(Item::Warning(place, text.to_owned()))
+        self.item(Item::Warning(warning, place, text.to_owned()))
     }
 
     pub(super) fn ignores(&self, name: &str) -> bool {
@@ -224,7 +225,7 @@ impl<'a> Sink<'a> {
         let text = format!(
             "the {kind} {name:?} is not imported; to keep the data, move it into the value, or pass --ignore {argument} to drop it"
         );
-        self.warn(place, &text)
+        self.warn(Warning::IgnoredInput, place, &text)
     }
 }
 

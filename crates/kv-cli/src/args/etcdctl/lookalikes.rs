@@ -5,6 +5,7 @@ use clap::parser::ValueSource;
 
 use super::{Difference, ids::check_lease};
 use crate::args::{Command, User};
+use crate::warning::Warning;
 
 const PUT_SWITCHES: [&str; 3] = ["--ignore-lease", "--ignore-value", "--prev-kv"];
 
@@ -40,11 +41,11 @@ pub(in crate::args) fn refuse_ambiguous_leases(root: &ArgMatches) -> Result<(), 
     ["lease", "id", "ids"].into_iter().flat_map(values).try_for_each(check_lease)
 }
 
-pub(in crate::args) fn warnings(root: &ArgMatches) -> Vec<String> {
+pub(in crate::args) fn warnings(root: &ArgMatches) -> Vec<(Warning, String)> {
     let is_ignored = root.value_source("endpoints") == Some(ValueSource::DefaultValue)
         && root.subcommand_name() != Some("completions")
         && std::env::var_os("ETCDCTL_ENDPOINTS").is_some();
-    Vec::from_iter(
-        is_ignored.then(|| "warning: ETCDCTL_ENDPOINTS is ignored; set KVCTL_ENDPOINTS".to_owned()),
-    )
+    Vec::from_iter(is_ignored.then(|| {
+        (Warning::EtcdctlEndpoints, "ETCDCTL_ENDPOINTS is ignored; set KVCTL_ENDPOINTS".to_owned())
+    }))
 }

@@ -17,6 +17,7 @@ use self::differences::Difference;
 use self::line::Line;
 pub(super) use self::lookalikes::{refuse_ambiguous_leases, refuse_harmful, warnings};
 use super::{Cli, Command, User};
+use crate::warning::Warning;
 
 /// The commands that differ only in name.
 const RENAMED: [(&str, &str); 10] = [
@@ -32,7 +33,8 @@ const RENAMED: [(&str, &str); 10] = [
     ("version", "--version"),
 ];
 
-const JSON_WARNING: &str = "warning: -w json prints the fields of -o json, which differ from etcdctl's, and text is not in base64";
+const JSON_WARNING: &str =
+    "-w json prints the fields of -o json, which differ from etcdctl's, and text is not in base64";
 
 /// A command line in the spelling of `kvctl`, and the parts for which `kvctl` has no option.
 #[derive(Default)]
@@ -54,7 +56,7 @@ impl Translation {
         if let Command::User(User::Add { secret, .. }) = &mut cli.command {
             secret.password = self.new_password;
         }
-        cli.warnings.extend(self.warning.map(str::to_owned));
+        cli.warnings.extend(self.warning.map(|text| (Warning::EtcdctlJson, text.to_owned())));
         Ok(cli)
     }
 }

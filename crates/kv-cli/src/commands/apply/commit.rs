@@ -5,7 +5,8 @@ use kv_types::{Compare, Relation};
 
 use super::plan::{Plan, SPLIT_HINT, Step};
 use crate::failure::Failure;
-use crate::output::{escape, narrate};
+use crate::output::escape;
+use crate::warning::Warning;
 
 /// The defaults of the settings `limits.operations` and `limits.value`.
 const DEFAULT_OPERATIONS_MAX: usize = 10_000;
@@ -23,15 +24,12 @@ pub(super) async fn commit(kv: &Client, plan: &Plan, prunes: bool) -> Result<u64
 /// Warns of the limits that a dry run cannot test, since only the nodes know their settings.
 pub(super) fn warn_about_default_limits(plan: &Plan) {
     if plan.writes() + prefix_guards(plan).count() > DEFAULT_OPERATIONS_MAX {
-        narrate(
-            "warning: with the default limits.operations, the change is too large for one transaction; see `kvctl import`",
+        Warning::NodeLimits.print("with the default limits.operations, the change is too large for one transaction; see `kvctl import`",
         );
     }
     for step in plan.puts().filter(|it| it.value.len() > DEFAULT_VALUE_BYTES_MAX) {
-        narrate(&format!(
-            "warning: the value of {} exceeds the default limits.value",
-            escape(&step.key)
-        ));
+        Warning::NodeLimits
+            .print(format!("the value of {} exceeds the default limits.value", escape(&step.key)));
     }
 }
 

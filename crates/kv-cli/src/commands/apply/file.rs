@@ -189,8 +189,8 @@ fn read(path: &Path, args: &Apply, [entries, collections]: &mut [Size; 2]) -> Re
                 return Err(stop(Some(place), "it deletes a key".to_owned(), "use `kvctl import`"));
             }
             Item::Invalid { place, reason, fix } => return Err(stop(Some(place), reason, fix)),
-            Item::Warning(place, text) => {
-                narrate(&format!("warning: {} {place}: {text}", lines::name(path)));
+            Item::Warning(warning, place, text) => {
+                warning.print(format!("{} {place}: {text}", lines::name(path)));
             }
         }
         Ok(())

@@ -24,6 +24,7 @@ use crate::ask;
 use crate::changes::Preview;
 use crate::failure::Failure;
 use crate::output::{Output, escape, narrate};
+use crate::warning::Warning;
 
 /// Shows the changes, asks for confirmation, and applies them.
 pub(crate) async fn apply(global: &Global, mut args: Apply) -> Result<(), Failure> {
@@ -39,7 +40,8 @@ pub(crate) async fn apply(global: &Global, mut args: Apply) -> Result<(), Failur
     let preview = Preview::new(&mut output, global, args.values);
     let plan = Plan::new(&kv, &args, wanted, preview).await.map_err(Failure::unfinished)?;
     for step in plan.updated.iter().chain(&plan.unchanged).filter(|it| it.lease != 0) {
-        narrate(&format!("warning: {} has a lease, and will expire with it", escape(&step.key)));
+        Warning::LeasedKey
+            .print(format!("{} has a lease, and will expire with it", escape(&step.key)));
     }
     plan.check_pruning(&args)?;
     if plan.kept > 0 {

@@ -14,6 +14,7 @@ use crate::output::{Output, escape, narrate};
 use crate::progress::Progress;
 use crate::time::{When, format_time, format_utc};
 use crate::value::View;
+use crate::warning::Warning;
 
 const HEADER: [&str; 6] = ["revision", "time", "user", "change", "key", "value"];
 
@@ -106,7 +107,7 @@ async fn start(history: &History, since: When, oldest: u64) -> Result<u64, Failu
             result => return result,
         },
     };
-    narrate(&format!("warning: {warning}; showing all that remains"));
+    Warning::IncompleteHistory.print(format!("{warning}; showing all that remains"));
     Ok(oldest)
 }
 

@@ -24,6 +24,7 @@ use crate::changes::Preview;
 use crate::failure::Failure;
 use crate::output::{escape, narrate};
 use crate::progress::Progress;
+use crate::warning::Warning;
 
 /// The number of objects in deletion that are named.
 const TERMINATING_SHOWN: u64 = 5;
@@ -297,7 +298,8 @@ impl Planner<'_> {
         if then.as_ref().is_some_and(|then| is_being_deleted(&then.value) == Some(true)) {
             self.exceptions.terminating += 1;
             if self.exceptions.terminating <= TERMINATING_SHOWN {
-                narrate(&format!("warning: Kubernetes was already deleting {}", escape(key)));
+                Warning::TerminatingObject
+                    .print(format!("Kubernetes was already deleting {}", escape(key)));
             }
         }
         let target = then.as_ref().map(|then| (&*then.value, lease));
@@ -313,14 +315,6 @@ impl Planner<'_> {
         for (count, message) in [
             (changed, format!("keeping {} with a later change", keys(changed))),
             (owned, format!("keeping {} that another lease owns now; {by_hand}", keys(owned))),
-            (
-                terminating,
-                format!(
-                    "warning: Kubernetes will delete {} with a deletionTimestamp again, and their contents; start earlier, or use \
-                     --namespace or --crd",
-                    counted(terminating, "object")
-                ),
-            ),
             (locks, format!("skipping {}", counted(locks, "lock key"))),
             (
                 expired,
@@ -334,6 +328,13 @@ impl Planner<'_> {
             if count > 0 {
                 narrate(&message);
             }
+        }
+        if terminating > 0 {
+            Warning::TerminatingObject.print(format!(
+                "Kubernetes will delete {} with a deletionTimestamp again, and their contents; start earlier, or use \
+                 --namespace or --crd",
+                counted(terminating, "object")
+            ));
         }
         Ok(())
     }

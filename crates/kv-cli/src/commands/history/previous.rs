@@ -11,8 +11,8 @@ use kv_types::Change;
 use super::selection::Selection;
 use super::source::{History, Stamps};
 use crate::failure::Failure;
-use crate::output::narrate;
 use crate::progress::Progress;
+use crate::warning::Warning;
 
 /// The latest value of each key that a selected change overwrites. Many values go to a temporary file.
 pub(super) struct Previous {
@@ -53,7 +53,9 @@ impl Previous {
         let wanted = Vec::from_iter(keys.iter().map(|(key, at)| (&**key, *at)));
         // A backup's changes can be listed even if its snapshots are damaged.
         let values = history.values(&wanted).await.unwrap_or_else(|_failure| {
-            narrate(&format!("warning: cannot read revision {after}, so the first change to each key is not compared"));
+            Warning::IncompleteHistory.print(format!(
+                "cannot read revision {after}, so the first change to each key is not compared"
+            ));
             Values::new(keys.len())
         });
         Ok(Self { keys: keys.into_keys().collect(), values })

@@ -11,6 +11,7 @@ use wildmatch::WildMatch;
 use crate::args::{Filters, Prefix};
 use crate::failure::Failure;
 use crate::output::narrate;
+use crate::warning::Warning;
 
 pub(super) struct Selection {
     /// The keys to read, which is all that the user needs permission for.
@@ -76,8 +77,8 @@ impl Selection {
     pub(super) fn matches_author(&self, stamp: &Stamp) -> bool {
         let Some(by) = &self.by else { return true };
         if stamp.time.is_none() && stamp.user.is_none() {
-            let warning = "warning: --by leaves out the changes whose author was not recorded";
-            self.has_warned.call_once(|| narrate(warning));
+            let warning = "--by leaves out the changes whose author was not recorded";
+            self.has_warned.call_once(|| Warning::IncompleteHistory.print(warning));
             return false;
         }
         by == stamp.user.as_deref().unwrap_or("-")

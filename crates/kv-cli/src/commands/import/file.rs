@@ -107,7 +107,7 @@ impl File {
                 is_complete = false;
                 send(Message::Invalid { place, reason, fix })
             }
-            Item::Warning(place, text) => send(Message::Warning(place, text)),
+            Item::Warning(warning, place, text) => send(Message::Warning(warning, place, text)),
         })?;
         // An item that was skipped is not surplus.
         let mut surplus = surplus.into_iter().filter(|_| is_complete);

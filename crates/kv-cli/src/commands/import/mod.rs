@@ -45,6 +45,7 @@ use crate::failure::{Failure, failed};
 use crate::formats::Place;
 use crate::output::{Output, narrate};
 use crate::progress::{Progress, waiting};
+use crate::warning::Warning;
 
 /// The number of lines to read ahead of the puts.
 const LINES_AHEAD: usize = 1024;
@@ -73,7 +74,7 @@ enum Message {
         reason: String,
         fix: &'static str,
     },
-    Warning(Place, String),
+    Warning(Warning, Place, String),
     /// The rest of the file cannot be read.
     Failed(Failure),
 }
@@ -281,8 +282,8 @@ impl Run {
                     return Err(Failure::usage(format!("{} {place}: {reason}", self.name), hint));
                 }
             }
-            Message::Warning(place, text) => {
-                narrate(&format!("warning: {} {place}: {text}", self.name))
+            Message::Warning(warning, place, text) => {
+                warning.print(format!("{} {place}: {text}", self.name))
             }
             Message::Failed(failure) => return Err(failure),
         }

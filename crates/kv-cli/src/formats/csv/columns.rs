@@ -8,6 +8,7 @@ use super::rows::Row;
 use crate::args::CsvOptions;
 use crate::formats::json::REVISION_FIELDS;
 use crate::formats::sink::{Entry, Invalid, Place, Sink, Stop};
+use crate::warning::Warning;
 
 const BASE64_SUFFIX: &str = "_base64";
 
@@ -142,7 +143,11 @@ impl Columns {
             let name = self.names.get(index).map_or("", String::as_str);
             if [self.key, self.value].contains(&index) {
                 if !quoted[index] && is_padded(cell) && !self.is_markdown {
-                    sink.warn(place, if self.is_padded { TRIMMED } else { NOT_TRIMMED })?;
+                    sink.warn(
+                        Warning::AmbiguousInput,
+                        place,
+                        if self.is_padded { TRIMMED } else { NOT_TRIMMED },
+                    )?;
                 }
             } else if cell.trim_ascii().is_empty() || Some(index) == self.lease {
                 // Nothing is lost.

@@ -11,6 +11,7 @@ use self::rows::{Row, Rows};
 use super::input::Input;
 use super::sink::{Invalid, Place, Sink, Stop};
 use crate::args::CsvOptions;
+use crate::warning::Warning;
 
 /// The delimiters that are detected.
 pub(super) const DELIMITERS: [u8; 4] = *b",;\t|";
@@ -47,7 +48,11 @@ pub(super) fn read(
         let place = Place::line(row.line);
         if delimiter == b'|' && row.is_rule() {
             if has_data || options.no_header {
-                sink.warn(place, "skipped a table's rule; quote its cells if they are data")?;
+                sink.warn(
+                    Warning::IgnoredInput,
+                    place,
+                    "skipped a table's rule; quote its cells if they are data",
+                )?;
             }
             has_rule = true;
             if let Some(columns) = columns.as_mut().filter(|_| !has_data && !options.no_header) {
@@ -67,7 +72,7 @@ pub(super) fn read(
         }
         columns = Columns::from_header(&row, options)?;
         if columns.is_none() {
-            sink.warn(place, "skipped the text that precedes the header")?;
+            sink.warn(Warning::IgnoredInput, place, "skipped the text that precedes the header")?;
         }
     }
     Ok(())
@@ -79,7 +84,11 @@ fn skip_text(row: &Row, sink: &mut Sink<'_>) -> Result<(), Stop> {
         let fix = "keep one table in the file, without blank lines between its rows";
         return Err(Stop::at(row.line, "the table has ended, but more rows may follow", fix));
     }
-    sink.warn(Place::line(row.line), "skipped the text that follows the table")
+    sink.warn(
+        Warning::IgnoredInput,
+        Place::line(row.line),
+        "skipped the text that follows the table",
+    )
 }
 
 /// Returns whether `head` has a header with the default column names.

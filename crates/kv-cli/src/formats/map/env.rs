@@ -5,6 +5,7 @@
 
 use super::keys::{Keys, Value};
 use crate::formats::sink::{Invalid, Place, Stop, excerpt};
+use crate::warning::Warning;
 
 const QUOTE: &str = "put the whole value in single quotes";
 
@@ -58,7 +59,7 @@ pub(super) fn read(text: &str, keys: &mut Keys<'_, '_>) -> Result<(), Stop> {
         if !start.starts_with('\'') && matches!(&value, Value::Text(text) if has_variable(text)) {
             let name = excerpt(name);
             let text = format!("the $ in {name:?} is not expanded; if that is intended, {QUOTE}");
-            keys.sink.warn(place, &text)?;
+            keys.sink.warn(Warning::AmbiguousInput, place, &text)?;
         }
         keys.value(number, name, value)?;
     }

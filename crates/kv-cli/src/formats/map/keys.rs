@@ -11,6 +11,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::args::{Lists, Nulls, Reading};
 use crate::formats::layout::{LAYOUT_FIX, layout};
 use crate::formats::sink::{Collection, Entry, Invalid, Item, Place, Sink, Stop, excerpt};
+use crate::warning::Warning;
 
 /// The maximum nesting of maps and lists, which bounds the recursion.
 pub(super) const DEPTH_MAX: usize = 64;
@@ -117,7 +118,7 @@ impl<'a, 'b> Keys<'a, 'b> {
         let text = format!(
             "the file has several documents, and all are read; if they are profiles, {DOCUMENTS_FIX}"
         );
-        self.sink.warn(Place::line(line), &text)
+        self.sink.warn(Warning::AmbiguousInput, Place::line(line), &text)
     }
 
     /// Returns whether the current map has a field of this name.
@@ -231,7 +232,7 @@ impl<'a, 'b> Keys<'a, 'b> {
             && self.options.lists == Some(Lists::Keys)
             && matches!(&value, Value::Text(text) if is_stored_collection(text))
         {
-            self.sink.warn(place, EXPORTED_JSON_HINT)?;
+            self.sink.warn(Warning::AmbiguousInput, place, EXPORTED_JSON_HINT)?;
         }
         let invalid = |problem, fix| {
             Err(Invalid::new(format!("the value of {:?} {problem}", excerpt(&key)), fix))

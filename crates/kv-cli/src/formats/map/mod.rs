@@ -19,6 +19,7 @@ use self::keys::Keys;
 use super::input::{HEAD_BYTES, Input};
 use super::sink::{Item, Place, Sink, Stop};
 use crate::args::Reading;
+use crate::warning::Warning;
 
 /// The maximum size of a file that is read whole.
 const TEXT_BYTES_MAX: u64 = 64 << 20;
@@ -56,6 +57,7 @@ pub(super) fn properties(input: Input, options: &Reading, sink: &mut Sink<'_>) -
     if let Err(error) = str::from_utf8(&bytes) {
         let line = bytes[..error.valid_up_to()].split(|it| *it == b'\n').count();
         sink.warn(
+            Warning::AmbiguousInput,
             Place::line(line as u64),
             "not UTF-8, so the file is read as ISO 8859-1, as in Java",
         )?;

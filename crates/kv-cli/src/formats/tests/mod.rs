@@ -47,7 +47,9 @@ fn read_from(arguments: &str, reader: impl BufRead + Send + 'static) -> Outcome 
             Item::Invalid { place, reason, fix } => {
                 outcome.messages.push(format!("invalid {place}: {reason}; {fix}"));
             }
-            Item::Warning(place, text) => outcome.messages.push(format!("warning {place}: {text}")),
+            Item::Warning(_, place, text) => {
+                outcome.messages.push(format!("warning {place}: {text}"))
+            }
         }
         Ok(())
     });
