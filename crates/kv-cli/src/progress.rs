@@ -12,6 +12,7 @@ use kv_backup::Observer;
 use tokio::time::timeout;
 
 use crate::output::{moves_cursor, narrate, sanitize, set_progress_bar};
+use crate::warning::{LABEL, Warning};
 
 /// The number of keys between progress updates.
 pub(crate) const SHOWN_EVERY: u64 = 4096;
@@ -101,7 +102,10 @@ pub(crate) fn terminal() -> Arc<dyn Observer> {
 
 impl Observer for Terminal {
     fn note(&self, message: &str) {
-        narrate(message);
+        match message.strip_prefix(LABEL) {
+            Some(text) => Warning::Backup.print(text),
+            None => narrate(message),
+        }
     }
 
     fn progress(&self, total: Option<u64>) -> Box<dyn kv_backup::Progress> {

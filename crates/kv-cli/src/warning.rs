@@ -37,6 +37,44 @@ pub(crate) enum Warning {
     IncompleteHistory,
     /// A revert restores an object that Kubernetes was deleting.
     TerminatingObject,
+    /// Inherited credentials do not work on the admin socket.
+    SocketWithoutLogin,
+    /// A problem with the TLS files that does not prevent the connection.
+    TlsFiles,
+    /// `logout` cannot reach the cluster.
+    LoginNotEnded,
+    /// Authentication is enabled while TLS is optional.
+    OpenPeerPort,
+    /// A node or a kind of lock is missing from a report.
+    IncompleteReport,
+    /// A name is in use as a native lock and as an etcd lock.
+    TwoKindsOfLock,
+    /// A takeover cannot stop the missing nodes.
+    UnfencedSite,
+    /// The writes of a superseded site are listed in part, or are about to be discarded.
+    LostWrites,
+    /// A member is in neither list of `members shrink`.
+    UnlistedMember,
+    /// An upgrade leaves large values in place.
+    NearQuota,
+    /// Protected keys go into a cluster without authentication.
+    OpenCluster,
+    /// Users, revocations, limits or the need for TLS differ after a restore or an import.
+    AccessNotRestored,
+    /// The feature level is too low for a protection.
+    OldFeatureLevel,
+    /// The clock of this machine differs from those of the nodes.
+    ClockSkew,
+    /// A property of the etcd that is imported.
+    EtcdSource,
+    /// A cut-over has no process to lift its fence.
+    NoWatchdog,
+    /// A backup has a gap, or its engine works around a failure.
+    Backup,
+    /// A revocation does not cover the peer ports, or what a CA has signed.
+    CertificateStillAccepted,
+    /// A node certificate names no address.
+    CertificateWithoutAddress,
 }
 
 impl Warning {
@@ -48,6 +86,8 @@ impl Warning {
 
 #[cfg(test)]
 mod tests {
+    use std::{fs, path::PathBuf};
+
     use super::*;
 
     /// Lists the variants with their reasons. The `match` does not compile if one is missing.
@@ -74,7 +114,39 @@ mod tests {
             OverlappingPermission: "The other permission was granted on its own, and is removed on its own.",
             IncompleteHistory: "They were compacted or never recorded. What remains is correct.",
             TerminatingObject: "That is the state at the chosen time, and a live cluster always has such objects.",
+            SocketWithoutLogin: "The socket is the way in when a password is lost, and its permissions authenticate the caller.",
+            TlsFiles: "The files belong to the caller, and the connection is still verified.",
+            LoginNotEnded: "Only the cluster can end a login.",
+            OpenPeerPort: "Nodes authenticate their peers only through TLS.",
+            IncompleteReport: "The rest is needed most while a node is down.",
+            TwoKindsOfLock: "etcd's clients cannot see native locks.",
+            UnfencedSite: "They cannot be reached, which is why it is needed.",
+            LostWrites: "Compacted or unreachable writes cannot be listed, and discarding needs confirmation.",
+            UnlistedMember: "It is left as it is.",
+            NearQuota: "Moving them could exceed the quota, and they stay readable.",
+            OpenCluster: "The destination belongs to the caller.",
+            AccessNotRestored: "The source lacks them, or the destination has its own or cannot hold them.",
+            OldFeatureLevel: "Only finishing the upgrade raises it.",
+            ClockSkew: "The time of their majority is used.",
+            EtcdSource: "The copy is faithful to it.",
+            NoWatchdog: "The fence stops writes, loses none, and can be lifted by hand.",
+            Backup: "The failure has happened, and stopping would leave later changes without a backup.",
+            CertificateStillAccepted: "Those are verified against the CA alone, which only a rotation replaces.",
+            CertificateWithoutAddress: "Nodes and `kvctl` need none, and other clients refuse it.",
         };
         assert!(reasons.iter().all(|reason| reason.ends_with('.')));
+    }
+
+    #[test]
+    fn no_other_file_prints_a_warning() {
+        let mut paths = vec![PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src")];
+        while let Some(path) = paths.pop() {
+            if path.is_dir() {
+                paths.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+            } else if !path.ends_with("src/warning.rs") {
+                let text = fs::read_to_string(&path).unwrap();
+                assert!(!text.contains("\"warning:"), "{} must use `Warning`", path.display());
+            }
+        }
     }
 }

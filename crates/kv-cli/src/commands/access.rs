@@ -23,7 +23,7 @@ use crate::output::{Output, narrate};
 use crate::warning::Warning;
 
 /// Without mandatory TLS, nodes do not authenticate their peers. Those before release 0.7.0 do not report `tls.required`.
-pub(super) const OPEN_PEER_PORT_WARNING: &str = "warning: anyone who can reach a peer port can bypass authentication until \
+pub(super) const OPEN_PEER_PORT_WARNING: &str = "anyone who can reach a peer port can bypass authentication until \
     TLS is required: run `kvctl tls require`, unless all nodes set `tls.required`";
 
 /// Accepts etcdctl's `--user NAME:PASSWORD`, unless a password was given in another way.
@@ -80,8 +80,8 @@ pub(crate) async fn log_out(global: &Global) -> Result<(), Failure> {
     let is_valid =
         |it: &Failure| !matches!(it, Failure::Write(error) if error.kind() == ErrorKind::Denied);
     if let Some(report) = ended.await.err().filter(is_valid).and_then(|it| it.report()) {
-        narrate(&format!(
-            "warning: the login is discarded, but could not be ended: {}\n\
+        Warning::LoginNotEnded.print(format!(
+            "the login is discarded, but could not be ended: {}\n\
              hint: unless it has expired, a copy of it works until `kvctl user sign-out NAME`",
             report.error
         ));
@@ -388,7 +388,7 @@ async fn enable(global: &Global, mut access: Access) -> Result<(), Failure> {
     let requires_tls = report.requires_tls || nodes_require_tls(&client(global)?).await;
     access.enable().await.map_err(Failure::Write)?;
     if !requires_tls {
-        narrate(OPEN_PEER_PORT_WARNING);
+        Warning::OpenPeerPort.print(OPEN_PEER_PORT_WARNING);
     }
     Ok(())
 }

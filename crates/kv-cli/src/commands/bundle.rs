@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use crate::failure::Failure;
 use crate::output::narrate;
 use crate::time::format_utc;
+use crate::warning::Warning;
 
 /// Writes the bundle, with the `findings` of `doctor`. If no node can report, it has only those and the reason.
 pub(super) async fn write(
@@ -21,7 +22,7 @@ pub(super) async fn write(
     findings: impl Iterator<Item = &str>,
 ) -> Result<(), Failure> {
     let missing = |whose: String, reason: &str| {
-        narrate(&format!("warning: the bundle lacks {whose}: {reason}"));
+        Warning::IncompleteReport.print(format!("the bundle lacks {whose}: {reason}"));
         json!({ "error": hide_quoted(reason) })
     };
     let part = |(node, reply): (u64, Result<NodeReply, String>)| {

@@ -16,6 +16,7 @@ use crate::args::{Format, Global, Locks};
 use crate::ask;
 use crate::failure::Failure;
 use crate::output::{Output, escape, key_cell, narrate};
+use crate::warning::Warning;
 
 pub(crate) async fn locks(global: &Global, step: Option<Locks>) -> Result<(), Failure> {
     let kv = client(global)?;
@@ -31,13 +32,13 @@ async fn list(global: &Global, kv: &Client) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let native = queues(kv, Kind::Native).await.map_err(Failure::Read)?;
     let etcd = queues(kv, Kind::Etcd).await.unwrap_or_else(|error| {
-        narrate(&format!("warning: cannot list etcd locks: {error}"));
+        Warning::IncompleteReport.print(format!("cannot list etcd locks: {error}"));
         Vec::new()
     });
     for (name, _line) in &native {
         if etcd.binary_search_by(|(other, _line)| other.cmp(name)).is_ok() {
-            narrate(&format!(
-                "warning: {} is in use as a native lock and as an etcd lock, which do not exclude each other",
+            Warning::TwoKindsOfLock.print(format!(
+                "{} is in use as a native lock and as an etcd lock, which do not exclude each other",
                 escape(name)
             ));
         }

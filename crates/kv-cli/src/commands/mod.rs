@@ -57,8 +57,9 @@ use self::history::suggest_backup;
 use crate::endpoints;
 use crate::failure::Failure;
 use crate::login::{credentials, renew};
-use crate::output::{escape, narrate};
+use crate::output::escape;
 use crate::silence::report_outages;
+use crate::warning::Warning;
 use crate::{
     args::{Bounds, Cli, Command, Global, Members, Prefix, Snapshot, Stale, Tls, documented},
     time::When,
@@ -99,7 +100,7 @@ async fn log_in(global: &mut Global) -> Result<(), Failure> {
         && let Err(error) = builder(global).connect().await
         && matches!(error.kind(), ErrorKind::Denied | ErrorKind::NoLeader)
     {
-        narrate(&format!("warning: using the socket without a login: {error}"));
+        Warning::SocketWithoutLogin.print(format!("using the socket without a login: {error}"));
         global.credentials = None;
     }
     global.user.take_if(|_| global.credentials.is_none());
@@ -193,7 +194,7 @@ fn connector(global: &Global) -> Result<Option<Arc<dyn Connector>>, Failure> {
         cert: ("--tls-cert", global.tls_cert.as_deref()),
         key: ("--tls-key", global.tls_key.as_deref()),
     };
-    let warn = |warning: &str| narrate(&format!("warning: {warning}"));
+    let warn = |warning: &str| Warning::TlsFiles.print(warning);
     let connector = files.connector(&global.endpoints, warn);
     connector.map_err(|error| Failure::usage(error.to_string(), error.hint()))
 }
@@ -227,8 +228,9 @@ fn client(global: &Global) -> Result<Client, Failure> {
 async fn survey(global: &Global, what: Survey) -> Result<Vec<(u64, NodeReply)>, Failure> {
     let replies = client(global)?.survey(what).await.map_err(Failure::Read)?;
     let responded = replies.into_iter().filter_map(|(node, reply)| {
-        let warn =
-            |reason: &String| narrate(&format!("warning: node {node} is left out: {reason}"));
+        let warn = |reason: &String| {
+            Warning::IncompleteReport.print(format!("node {node} is left out: {reason}"))
+        };
         Some((node, reply.inspect_err(warn).ok()?))
     });
     Ok(responded.collect())

@@ -5,6 +5,7 @@ use kv_types::show_name;
 
 use crate::failure::Failure;
 use crate::output::narrate;
+use crate::warning::Warning;
 
 pub(super) async fn shrink(
     cluster: &Cluster,
@@ -22,7 +23,8 @@ pub(super) async fn shrink(
     // A mistyped name matches nothing, and its node would be stopped while it still votes.
     let names = kept.iter().filter_map(|node| node.name.as_ref());
     for name in names.filter(|name| !to.contains(name)) {
-        narrate(&format!("warning: {} is in neither list, and remains a member", show_name(name)));
+        Warning::UnlistedMember
+            .print(format!("{} is in neither list, and remains a member", show_name(name)));
     }
     if surplus.is_empty() {
         narrate("those members have been removed already");

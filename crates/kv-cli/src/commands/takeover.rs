@@ -16,6 +16,7 @@ use crate::failure::Failure;
 use crate::output::{Output, escape, narrate};
 use crate::progress::waiting;
 use crate::time::format_time;
+use crate::warning::Warning;
 
 /// The least timeout of a step. Nodes restart, and the survivors wait 30 s for a source that has crashed.
 const PATIENCE: Duration = Duration::from_secs(45);
@@ -68,8 +69,8 @@ fn show(plan: &TakeoverPlan) {
             "it votes too at first; if this command is interrupted, finish with `kvctl members switch {voters}`"
         ));
     }
-    narrate(
-        "warning: missing nodes that are only cut off keep serving their clients: stop or fence them first",
+    Warning::UnfencedSite.print(
+        "missing nodes that are only cut off keep serving their clients: stop or fence them first",
     );
 }
 
@@ -87,8 +88,7 @@ pub(super) async fn lost_writes(global: &Global, kv: &Client) -> Result<(), Fail
     }
     let is_compacted = |it: &DataReport| it.shared_revision < Some(it.oldest_revision);
     if members.iter().flat_map(|it| &it.data).any(|it| is_compacted(it)) {
-        narrate(
-            "warning: some of the writes were compacted, so their last values are listed by key, and deletions may be missing",
+        Warning::LostWrites.print("some of the writes were compacted, so their last values are listed by key, and deletions may be missing",
         );
     }
     let (mut changes, mut count) = (kv.lost_writes(&members), 0);
@@ -120,8 +120,7 @@ pub(super) async fn rejoin(global: &Global, kv: &Client) -> Result<(), Failure> 
         return Ok(());
     }
     if members.iter().flat_map(|it| &it.data).any(|it| it.shared_revision < Some(it.revision)) {
-        narrate(
-            "warning: this deletes writes that the cluster lacks: save them first, with `kvctl members lost-writes`",
+        Warning::LostWrites.print("this deletes writes that the cluster lacks: save them first, with `kvctl members lost-writes`",
         );
     }
     let ids = Vec::from_iter(members.iter().map(|it| it.id));
@@ -138,13 +137,13 @@ async fn find_superseded(kv: &Client) -> Result<Vec<MemberReport>, Failure> {
     let mut members =
         waiting("looking for superseded nodes", kv.superseded()).await.map_err(Failure::Read)?;
     for member in &members {
-        narrate(&match &member.data {
-            Ok(data) => format!("superseded  {}: {}", label(member), last_write(data)),
-            Err(reason) => format!(
-                "warning: {} is left out, and may have further writes: {reason}",
+        match &member.data {
+            Ok(data) => narrate(&format!("superseded  {}: {}", label(member), last_write(data))),
+            Err(reason) => Warning::LostWrites.print(format!(
+                "{} is left out, and may have further writes: {reason}",
                 label(member)
-            ),
-        });
+            )),
+        }
     }
     members.retain(|it| it.data.is_ok());
     Ok(members)

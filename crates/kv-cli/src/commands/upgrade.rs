@@ -13,6 +13,7 @@ use crate::args::{Format, Global, UpgradeStep};
 use crate::ask;
 use crate::failure::Failure;
 use crate::output::{Output, escape, narrate};
+use crate::warning::Warning;
 
 pub(crate) async fn upgrade(global: &Global, step: Option<UpgradeStep>) -> Result<(), Failure> {
     let output = Output::new(global.output)?;
@@ -140,8 +141,7 @@ async fn warn_about_quota(kv: &Client, status: &ClusterStatus) {
     }
     let nodes = status.nodes.iter().flat_map(|node| &node.status);
     if join_all(nodes.map(|node| nears_quota(kv, node.id))).await.contains(&Some(true)) {
-        narrate(
-            "warning: the data takes more than 80 % of `quota.size`. The upgrade moves large values to blob files, which can \
+        Warning::NearQuota.print("the data takes more than 80 % of `quota.size`. The upgrade moves large values to blob files, which can \
              take more space, so it leaves them in place until you raise the quota or free space",
         );
     }

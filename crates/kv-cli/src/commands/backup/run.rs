@@ -17,6 +17,7 @@ use crate::commands::{builder, connect};
 use crate::failure::Failure;
 use crate::output::{Output, narrate};
 use crate::progress::terminal;
+use crate::warning::Warning;
 
 /// The pause of `--keep-trying`.
 const START_OVER_AFTER: Duration = Duration::from_secs(10);
@@ -78,7 +79,7 @@ pub(super) async fn run(global: &Global, args: BackupRun) -> Result<(), Failure>
                 Err(failure) if args.keep_trying && !*stopping.borrow() => failure,
                 done => return Ok(done?),
             };
-            narrate(&format!("warning: the backup has failed, starting over: {failure}"));
+            Warning::Backup.print(format!("the backup has failed, starting over: {failure}"));
             let failure = Failure::from(failure);
             failure.report().iter().for_each(|it| narrate(&format!("hint: {}", it.hint)));
             let mut stopping = stopping.clone();

@@ -12,6 +12,7 @@ use crate::args::{BackupVerify, Format, Global};
 use crate::failure::Failure;
 use crate::output::{Output, narrate};
 use crate::progress::terminal;
+use crate::warning::Warning;
 
 /// How far the end of a backup may be ahead of this machine's clock before its age counts as unknown.
 const SKEW_MAX: Duration = Duration::from_secs(60);
@@ -27,11 +28,11 @@ pub(super) async fn verify(global: &Global, args: &BackupVerify) -> Result<(), F
     problems.extend(gaps.iter().filter(|_| args.no_gaps).chain(&age).map(String::as_str));
     print(&report, &problems, &mut output)?;
     for gap in gaps.iter().filter(|_| !args.no_gaps) {
-        narrate(&format!("warning: {gap}"));
+        Warning::Backup.print(gap);
     }
     for (first, last) in &report.untimed {
-        narrate(&format!(
-            "warning: revisions {first} to {last} have no times, so only their numbers select them"
+        Warning::IncompleteHistory.print(format!(
+            "revisions {first} to {last} have no times, so only their numbers select them"
         ));
     }
     problems.iter().for_each(|problem| narrate(&format!("error: {problem}")));

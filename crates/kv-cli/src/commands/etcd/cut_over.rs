@@ -20,6 +20,7 @@ use super::{
 use crate::args::{CutOverMode, FromEtcd};
 use crate::failure::Failure;
 use crate::output::narrate;
+use crate::warning::Warning;
 
 /// The feature level at which all nodes know the standby.
 const STANDBY_LEVEL: u16 = 5;
@@ -144,8 +145,7 @@ impl<'a> CutOver<'a> {
             .map_err(Difference::report)?;
         narrate(&format!("compared {}: the stores are equal", kv_units::counted(keys, "key")));
         if users.backup().enabled && self.args.etcd_cacert.is_none() {
-            narrate(
-                "warning: clients without TLS can log in only if the nodes run as `kv-server etcd`, or with auth.allow-plaintext",
+            Warning::EtcdSource.print("clients without TLS can log in only if the nodes run as `kv-server etcd`, or with auth.allow-plaintext",
             );
         }
         if self.args.cut_over == Some(CutOverMode::Wait) {
@@ -230,8 +230,8 @@ impl<'a> CutOver<'a> {
             watchdog = Err(error);
         }
         if let Err(error) = &watchdog {
-            narrate(&format!(
-                "warning: no watchdog ({error}): if this process is killed, run it again with `--cut-over abort`"
+            Warning::NoWatchdog.print(format!(
+                "no watchdog ({error}): if this process is killed, run it again with `--cut-over abort`"
             ));
         }
         narrate("stopping writes to etcd");

@@ -15,6 +15,7 @@ use super::marker::Marker;
 use crate::failure::Failure;
 use crate::output::narrate;
 use crate::progress::{Progress, SHOWN_EVERY};
+use crate::warning::Warning;
 
 impl From<ImportError> for Failure {
     fn from(error: ImportError) -> Self {
@@ -100,7 +101,7 @@ pub(super) async fn copy(
     protect: impl Future<Output = Result<Option<Client>, Failure>>,
 ) -> Result<(), Failure> {
     let log: Arc<dyn ChangeLog> = Arc::new(backend);
-    let warn = |warning| narrate(&format!("warning: {warning}"));
+    let warn = |warning| Warning::EtcdSource.print(warning);
     let log = copy.check_log(&log, &name, warn).await.map_err(|error| failure(&name, error))?;
     if copy.revision() != FIRST_REVISION {
         narrate(&format!("resuming an interrupted import after revision {}", copy.revision()));

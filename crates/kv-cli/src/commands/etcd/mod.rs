@@ -38,6 +38,7 @@ use super::snapshot::{Guard, is_open, refuse_to_strand_user};
 use crate::args::{CutOverMode, Format, FromEtcd, Global};
 use crate::failure::Failure;
 use crate::output::{Output, narrate};
+use crate::warning::Warning;
 
 enum Outcome {
     Copied { revision: u64 },
@@ -110,9 +111,8 @@ async fn read_file(path: PathBuf) -> Result<Verified, Failure> {
     let file = input.rewound().map_err(|error| Failure::io(&input.name, error))?;
     let verified = database::verify(file, &input.name).await?;
     if verified.backend.is_cut_over().map_err(|error| Failure::io(&input.name, error))? {
-        narrate(
-            "warning: this etcd had been cut over to another cluster, and lacks the writes since",
-        );
+        Warning::EtcdSource
+            .print("this etcd had been cut over to another cluster, and lacks the writes since");
     }
     Ok(verified)
 }
@@ -210,8 +210,7 @@ impl<'a> Import<'a> {
             users.check_leftovers().await?;
         }
         if args.cut_over.is_some() && users.backup().enabled && is_open(kv).await? {
-            narrate(
-                "warning: etcd's users take effect at the cut-over; until then, `kvctl` can read the copy without a login",
+            Warning::OpenCluster.print("etcd's users take effect at the cut-over; until then, `kvctl` can read the copy without a login",
             );
         }
         if resumes {
@@ -234,8 +233,8 @@ async fn explain_leases(kv: &Client, level: u16) {
     if level < HOLD_LEVEL {
         // If this fails, the hold expires.
         drop(kv.revoke_lease(LEASE_HOLD).await);
-        return narrate(
-            "warning: the imported leases expire unless their owners renew them here within their TTL",
+        return Warning::OldFeatureLevel.print(
+            "the imported leases expire unless their owners renew them here within their TTL",
         );
     }
     narrate(&format!(

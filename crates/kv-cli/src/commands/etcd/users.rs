@@ -11,6 +11,7 @@ use crate::args::{FromEtcd, Global};
 use crate::commands::snapshot::{AccessRestore, warn_if_exposed};
 use crate::failure::Failure;
 use crate::output::narrate;
+use crate::warning::Warning;
 
 /// The users and roles of a running etcd. Only its database has the password hashes.
 pub(super) struct Users<'a> {
@@ -88,7 +89,7 @@ impl<'a> Users<'a> {
         let message =
             format!("in this cluster, but missing or different in etcd: {}", names.join(", "));
         if ours.enabled {
-            narrate(&format!("warning: {message}"));
+            Warning::AccessNotRestored.print(message);
             return Ok(());
         }
         Err(Failure::refused(
@@ -117,11 +118,11 @@ pub(super) async fn plan(
         return Ok(None);
     }
     for warning in &found.warnings {
-        narrate(&format!("warning: {warning}"));
+        Warning::EtcdSource.print(warning);
     }
     match AccessRestore::plan(global, kv, &SavedAccess::Complete(backup, Vec::new())).await {
         Err(Failure::Write(error)) if is_migration && error.kind() == ErrorKind::Unsupported => {
-            narrate(&format!("warning: {error}"));
+            Warning::AccessNotRestored.print(error);
             Ok(None)
         }
         planned => planned,

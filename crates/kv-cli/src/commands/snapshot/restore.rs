@@ -46,6 +46,7 @@ use crate::commands::reported;
 use crate::failure::{Failure, failed};
 use crate::output::{Output, escape, narrate};
 use crate::progress::{Progress, Terminal};
+use crate::warning::Warning;
 
 /// The maximum number of batches in flight: enough that the next one is ready while the cluster syncs.
 const BATCHES_IN_FLIGHT: usize = 8;
@@ -232,8 +233,7 @@ impl RestoreJob {
             Ok(_written) => narrate(&format!("started incarnation {}", incarnation.id)),
             Err(error) if error.kind() == ErrorKind::Unsupported => {
                 self.kv.raise_revision(revision).await.map_err(Failure::Write)?;
-                narrate(
-                    "warning: below feature level 5, lease ids and JWTs of the old cluster may become valid again",
+                Warning::OldFeatureLevel.print("below feature level 5, lease ids and JWTs of the old cluster may become valid again",
                 );
             }
             Err(error) => return Err(Failure::Write(error)),
@@ -386,7 +386,7 @@ async fn confirmed_time(kv: &Client) -> Result<u64, Failure> {
         )
     })?;
     if now_ms.abs_diff(own_ms) > SKEW_MAX_MS {
-        narrate(&format!("warning: {}; using the time of their majority", shown()));
+        Warning::ClockSkew.print(format!("{}; using the time of their majority", shown()));
     }
     Ok(now_ms)
 }

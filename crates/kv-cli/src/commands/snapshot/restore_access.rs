@@ -14,8 +14,10 @@ use crate::commands::access::OPEN_PEER_PORT_WARNING;
 use crate::commands::tls::{check_nodes_use_tls, nodes_require_tls};
 use crate::failure::Failure;
 use crate::output::narrate;
+use crate::warning::Warning;
 
-const OPEN_WARNING: &str = "warning: authentication is disabled here, so the keys are open to everyone until `kvctl auth enable`";
+const OPEN_WARNING: &str =
+    "authentication is disabled here, so the keys are open to everyone until `kvctl auth enable`";
 
 /// A backup of users and roles that the cluster has accepted in a dry run.
 #[derive(Debug)]
@@ -40,8 +42,8 @@ impl AccessRestore {
             && let Err(failure) = check_nodes_use_tls(global).await
         {
             let reason = failure.report().map(|report| report.error).unwrap_or_default();
-            narrate(&format!(
-                "warning: the saved cluster required TLS, but {reason}: run `kvctl tls require` once TLS is set up"
+            Warning::AccessNotRestored.print(format!(
+                "the saved cluster required TLS, but {reason}: run `kvctl tls require` once TLS is set up"
             ));
             backup.requires_tls = false;
         }
@@ -78,8 +80,8 @@ impl AccessRestore {
     ) -> Option<Self> {
         let planned = Self::plan(global, kv, &saved.revocations()?).await;
         if planned.is_err() {
-            narrate(
-                "warning: the revocations cannot be restored, so revoked certificates are valid again",
+            Warning::AccessNotRestored.print(
+                "the revocations cannot be restored, so revoked certificates are valid again",
             );
         }
         planned.ok().flatten()
@@ -95,7 +97,7 @@ impl AccessRestore {
         if self.backup.requires_tls {
             narrate("TLS is required");
         } else if self.backup.enabled && !self.had_required_tls {
-            narrate(OPEN_PEER_PORT_WARNING);
+            Warning::OpenPeerPort.print(OPEN_PEER_PORT_WARNING);
         }
         Ok(revision)
     }
@@ -112,8 +114,8 @@ impl AccessRestore {
     fn warn_of_conflicts(&self, existing: &AccessBackup) {
         let warn = |what, name| {
             let name = kv_types::show_name(name);
-            narrate(&format!(
-                "warning: keeping the existing {what} {name}, which differs from the saved one"
+            Warning::AccessNotRestored.print(format!(
+                "keeping the existing {what} {name}, which differs from the saved one"
             ))
         };
         for user in &existing.users {
@@ -138,9 +140,10 @@ async fn check_without_users(kv: &Client, saved: &SavedAccess) -> Result<(), Fai
             "add users and run `kvctl auth enable` first, or pass --skip-users to leave the keys open to everyone",
         ));
     }
-    narrate("warning: the snapshot does not include users, roles or the auth state");
+    Warning::AccessNotRestored
+        .print("the snapshot does not include users, roles or the auth state");
     if is_open {
-        narrate(OPEN_WARNING);
+        Warning::OpenCluster.print(OPEN_WARNING);
     }
     Ok(())
 }
@@ -148,7 +151,7 @@ async fn check_without_users(kv: &Client, saved: &SavedAccess) -> Result<(), Fai
 /// Warns if keys that were protected go into a cluster without authentication.
 pub(crate) async fn warn_if_exposed(kv: &Client, saved: &SavedAccess) -> Result<(), Failure> {
     if saved.was_enabled() && is_open(kv).await? {
-        narrate(OPEN_WARNING);
+        Warning::OpenCluster.print(OPEN_WARNING);
     }
     Ok(())
 }

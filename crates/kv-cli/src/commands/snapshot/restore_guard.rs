@@ -13,6 +13,7 @@ use crate::args::Global;
 use crate::commands::{all_nodes_set, builder, connect};
 use crate::failure::{Failure, failed};
 use crate::output::narrate;
+use crate::warning::Warning;
 
 /// The feature level at which restoring the users removes [`RESTORE_USER`].
 const LEVEL: u16 = 7;
@@ -116,8 +117,8 @@ pub(crate) async fn refuse_to_strand_user(kv: &Client) -> Result<(), Failure> {
 }
 
 fn warn(reason: &str) {
-    narrate(&format!(
-        "warning: anyone who reaches the cluster can read the keys until the restore is complete, because {reason}; \
+    Warning::OpenCluster.print(format!(
+        "anyone who reaches the cluster can read the keys until the restore is complete, because {reason}; \
          `auth.required` on the nodes prevents that"
     ));
 }

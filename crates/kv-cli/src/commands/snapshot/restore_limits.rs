@@ -5,6 +5,7 @@ use kv_types::{Limit, LimitChange};
 use kv_units::counted;
 
 use crate::output::narrate;
+use crate::warning::Warning;
 
 /// The limits in one request. With the longest prefixes, it stays below 1 MiB.
 const BATCH_LIMITS: usize = 200;
@@ -14,7 +15,7 @@ pub(super) async fn apply(kv: &Client, saved: &[Limit]) -> Result<(), Error> {
     match send(kv, saved, LimitChange::AddMissing).await {
         Ok(()) => narrate(&format!("restored {}", counted(saved.len() as u64, "limit"))),
         Err(error) if is_refusal(&error) => {
-            narrate(&format!("warning: the limits are not restored: {error}"))
+            Warning::AccessNotRestored.print(format!("the limits are not restored: {error}"))
         }
         Err(error) => return Err(error),
     }

@@ -18,6 +18,7 @@ use crate::args::{Global, NodeName, Tls};
 use crate::ask;
 use crate::failure::Failure;
 use crate::output::{Output, escape, narrate};
+use crate::warning::Warning;
 
 pub(crate) async fn tls(global: &Global, args: Tls) -> Result<(), Failure> {
     match args {
@@ -159,8 +160,8 @@ fn sign_node(
     match node {
         NodeName::Id(id) => {
             if hosts.is_empty() {
-                narrate(&format!(
-                    "warning: etcd's clients and browsers refuse a certificate without an address: kvctl tls node {id} --address HOST"
+                Warning::CertificateWithoutAddress.print(format!(
+                    "etcd's clients and browsers refuse a certificate without an address: kvctl tls node {id} --address HOST"
                 ));
             }
             authority.sign(&Holder::Node(*id), &hosts).map_err(unusable)

@@ -12,6 +12,7 @@ use crate::args::Global;
 use crate::commands::{builder, status::await_catch_up};
 use crate::failure::Failure;
 use crate::output::narrate;
+use crate::warning::Warning;
 
 pub(super) async fn revoke(
     global: &Global,
@@ -65,11 +66,9 @@ pub(super) async fn revoke(
         ));
     }
     match &certificate {
-        Some(it) if it.is_ca => narrate(
-            "warning: this is a CA, and the certificates that it has signed stay valid: use `kvctl tls rotate`",
+        Some(it) if it.is_ca => Warning::CertificateStillAccepted.print("this is a CA, and the certificates that it has signed stay valid: use `kvctl tls rotate`",
         ),
-        Some(it) if matches!(it.holder, Some(Holder::Node(_))) || !it.hosts.is_empty() => narrate(
-            "warning: peer ports still accept this certificate: use `kvctl tls rotate` or `tls.crl`",
+        Some(it) if matches!(it.holder, Some(Holder::Node(_))) || !it.hosts.is_empty() => Warning::CertificateStillAccepted.print("peer ports still accept this certificate: use `kvctl tls rotate` or `tls.crl`",
         ),
         Some(_) => {}
         // Certificates carry whole seconds, and a replacement may be issued right after this command.
