@@ -7,6 +7,7 @@
 
 use kv_units::{is_control, replace_controls, sanitize_json};
 use std::borrow::Cow;
+use std::fmt;
 use std::io::{self, BufWriter, IsTerminal as _, StdoutLock, Write as _};
 use std::os::fd::AsFd;
 
@@ -18,6 +19,7 @@ use rustix::io::retry_on_intr;
 
 use crate::args::Format;
 use crate::failure::{Failure, Report};
+use crate::warning::{LABEL, Warning};
 
 /// The length at which a table cell is truncated, however wide the output is.
 pub(crate) const CELL_CHARACTERS: usize = 120;
@@ -226,6 +228,14 @@ fn wait_for_hangup(output: impl AsFd) -> bool {
 /// Prints a message to standard error.
 pub(crate) fn narrate(text: &str) {
     narrate_styled(&sanitize(text));
+}
+
+impl Warning {
+    /// Prints the warning to standard error.
+    #[expect(clippy::unused_self, reason = "a caller must name a variant")]
+    pub(crate) fn print(self, text: impl fmt::Display) {
+        narrate(&format!("{LABEL}{text}"));
+    }
 }
 
 fn narrate_styled(text: &str) {

@@ -3,10 +3,6 @@
 //! A warning never accompanies a loss, a leak or a wrong result that the command could prevent: such a command fails, and names
 //! the way forward. Each variant therefore needs a reason in the test below.
 
-use std::fmt;
-
-use crate::output::narrate;
-
 /// The start of every warning.
 pub(crate) const LABEL: &str = "warning: ";
 
@@ -25,6 +21,8 @@ pub(crate) enum Warning {
     IgnoredInput,
     /// Text that is stored by the rules of its format, but may have been meant otherwise.
     AmbiguousInput,
+    /// An import without `--prefix` has a list, and finds none to follow.
+    ListInJson,
     /// `apply` sets a key that has a lease.
     LeasedKey,
     /// A dry run exceeds a default limit.
@@ -77,13 +75,6 @@ pub(crate) enum Warning {
     CertificateWithoutAddress,
 }
 
-impl Warning {
-    #[expect(clippy::unused_self, reason = "a caller must name a variant")]
-    pub(crate) fn print(self, text: impl fmt::Display) {
-        narrate(&format!("{LABEL}{text}"));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::{fs, path::PathBuf};
@@ -108,6 +99,7 @@ mod tests {
             UserWithColon: "Names may have colons. The prompt that follows names the user.",
             IgnoredInput: "The store has no place for it, and the file keeps it. An expiry is an error.",
             AmbiguousInput: "Such text is valid and common, as a password with a `$` is, and is stored as the format defines.",
+            ListInJson: "Such an import copies the entries of a file, and JSON keeps a list whole. Configuration has a prefix.",
             LeasedKey: "The lease belongs to a running client, and detaching the key would make it outlive that client.",
             NodeLimits: "Only the nodes know their settings, and they refuse the real run as a whole.",
             OverLimit: "The limit applies, and only the owner can choose what to delete.",

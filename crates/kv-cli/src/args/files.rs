@@ -1,6 +1,7 @@
 //! The arguments of `import`, `export` and `snapshot`.
 
 use std::ffi::OsString;
+use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use kv_backup::{BackupError, Keys};
 
 use super::prefix::{Prefix, key_prefix, not_empty};
 use super::{At, KeyForm, ShowValues, Stale, duration};
-use crate::formats::StoredLists;
+use crate::failure::Failure;
 
 #[derive(Args, Debug)]
 pub(crate) struct Import {
@@ -67,6 +68,9 @@ pub(crate) struct Reading {
     /// The lists whose layout applies without `--lists`.
     #[arg(skip)]
     pub(crate) stored_lists: Option<Arc<dyn StoredLists>>,
+    /// Whether a list is stored as JSON if no layout applies.
+    #[arg(skip)]
+    pub(crate) falls_back_to_json: bool,
     /// Whether a field that is not imported is an error instead of a warning.
     #[arg(skip)]
     pub(crate) is_strict: bool,
@@ -83,6 +87,12 @@ pub(crate) enum Lists {
     Json,
     /// One key for each item, such as servers/0/url, as Traefik and confd expect.
     Keys,
+}
+
+/// The source of the default of `--lists`: the lists that the destination of a file already has.
+pub(crate) trait StoredLists: fmt::Debug + Send + Sync {
+    /// Returns the layout of the list at the file's `name`, or else the one that all lists share. May block.
+    fn layout(&self, name: &[u8]) -> Result<Option<Lists>, Failure>;
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]

@@ -45,7 +45,7 @@ pub(crate) use self::cluster::{Addresses, Bench, Member, Members, Status, Upgrad
 pub(crate) use self::coordination::{Lease, Lock, Locks, Watch};
 pub(crate) use self::files::{
     CsvOptions, CutOverMode, Export, ExportFormat, FileFormat, FromEtcd, Identities, Import, Lists,
-    Nulls, Reading, RestoreOptions, Snapshot,
+    Nulls, Reading, RestoreOptions, Snapshot, StoredLists,
 };
 pub(crate) use self::global::{Format, Global};
 pub(crate) use self::history::{At, Diff, Filters, FromBackup, Liberties, Log, Revert};

@@ -6,9 +6,8 @@ use std::os::unix::ffi::OsStringExt as _;
 
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
+use kv_diff::escape;
 use kv_types::KeyRange;
-
-use crate::output::escape;
 
 const UNSET: &str = "if it comes from a variable, check that it is set";
 

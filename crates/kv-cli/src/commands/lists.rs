@@ -10,17 +10,19 @@ use serde::de::IgnoredAny;
 use tokio::runtime::Handle;
 
 use super::import::full_key;
-use crate::args::{KeyForm, Lists};
+use crate::args::{KeyForm, Lists, StoredLists};
 use crate::failure::Failure;
-use crate::formats::StoredLists;
 
 /// The lists under a prefix. They are read when a file turns out to have one, on the thread that parses it.
+///
+/// With an empty prefix, each top-level name of the file stands in for it, since the rest of the store is unrelated.
 #[derive(Debug)]
 pub(super) struct ListsUnder {
     kv: Client,
     prefix: String,
     form: Option<KeyForm>,
-    names: Mutex<Option<Names>>,
+    /// The prefix that was read last, and its lists.
+    names: Mutex<Option<(Vec<u8>, Names)>>,
 }
 
 /// The keys of lists, by their layout.
@@ -35,9 +37,8 @@ impl ListsUnder {
         Self { kv: kv.clone(), prefix: prefix.to_owned(), form, names: Mutex::new(None) }
     }
 
-    async fn read(&self) -> Result<Names, Error> {
-        let (mut names, mut stored) =
-            (Names::default(), self.kv.range(prefix(self.prefix.as_bytes())).stream());
+    async fn read(&self, scope: &[u8]) -> Result<Names, Error> {
+        let (mut names, mut stored) = (Names::default(), self.kv.range(prefix(scope)).stream());
         while let Some(found) = stored.try_next().await? {
             // A key with a lease, such as `workers/0`, is not from a file.
             if found.lease != 0 {
@@ -58,10 +59,17 @@ impl ListsUnder {
 
 impl StoredLists for ListsUnder {
     fn layout(&self, name: &[u8]) -> Result<Option<Lists>, Failure> {
+        let scope = match self.prefix.as_bytes() {
+            [] => name.split_inclusive(|it| *it == b'/').next().unwrap_or(name),
+            prefix => prefix,
+        };
         let mut names = self.names.lock();
-        let Names { json, split } = match &mut *names {
-            Some(names) => names,
-            none => none.insert(Handle::current().block_on(self.read()).map_err(Failure::Read)?),
+        let (_, Names { json, split }) = match &mut *names {
+            Some(cached) if cached.0 == scope => cached,
+            other => {
+                let read = Handle::current().block_on(self.read(scope)).map_err(Failure::Read)?;
+                other.insert((scope.to_vec(), read))
+            }
         };
         let only = |is_json, is_split| match (is_json, is_split) {
             (true, false) => Some(Lists::Json),

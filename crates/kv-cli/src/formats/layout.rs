@@ -1,18 +1,9 @@
 //! Chooses how a list or an empty map is stored. A guess could turn off a feature: Traefik ignores both in JSON.
 
-use std::fmt;
-
 use super::sink::Stop;
 use crate::args::{Lists, Reading};
-use crate::failure::Failure;
 
 pub(crate) const LAYOUT_FIX: &str = "pass --lists keys for a key per item, as Traefik and confd need, or --lists json for one value in JSON";
-
-/// The lists that the destination of a file already has.
-pub(crate) trait StoredLists: fmt::Debug + Send + Sync {
-    /// Returns the layout of the list at the file's `name`, or else the one that all lists share. May block.
-    fn layout(&self, name: &[u8]) -> Result<Option<Lists>, Failure>;
-}
 
 /// Returns the layout for `name`, unless neither the user nor the destination has chosen one.
 pub(crate) fn layout(options: &Reading, name: &[u8]) -> Result<Option<Lists>, Stop> {

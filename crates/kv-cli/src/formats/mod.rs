@@ -31,7 +31,7 @@ use std::path::{Path, PathBuf};
 use clap::Parser;
 
 use self::input::Input;
-pub(crate) use self::layout::{LAYOUT_FIX, StoredLists, layout};
+pub(crate) use self::layout::{LAYOUT_FIX, layout};
 pub(crate) use self::map::EMPTY_MAP_FIX;
 use self::sink::Sink;
 pub(crate) use self::sink::{Collection, Entry, Item, Place, Stop};

@@ -94,12 +94,11 @@ pub(crate) async fn import(global: &Global, args: Import) -> Result<(), Failure>
     let name = lines::name(&file);
     let settings = builder(global).timeout(args.patience).attempt_timeout(global.timeout);
     let kv = connect(settings).map_err(Failure::Write)?;
-    if let Some(prefix) = &prefix {
-        reading.stored_lists = Some(Arc::new(ListsUnder::new(&kv, prefix, form)));
-    }
+    let prefix = prefix.unwrap_or_default();
+    reading.stored_lists = Some(Arc::new(ListsUnder::new(&kv, &prefix, form)));
+    reading.falls_back_to_json = prefix.is_empty();
     let skip_bad = reading.skip_bad;
-    let file =
-        File { path: file, options: reading, prefix: prefix.unwrap_or_default(), form, permanent };
+    let file = File { path: file, options: reading, prefix, form, permanent };
     let opened = spawn_blocking(move || {
         let source = Source::open(&file.path)?;
         let first_pass = source.is_repeatable().then(|| source.lines()).transpose()?;

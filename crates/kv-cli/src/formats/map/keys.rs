@@ -97,8 +97,13 @@ impl<'a, 'b> Keys<'a, 'b> {
     }
 
     /// Returns whether each item of a list in the current map gets a key.
-    pub(super) fn splits_list(&self, line: u64, name: &str) -> Result<bool, Stop> {
-        Ok(self.layout(line, &format!("{}{name}", self.path), "list")? == Lists::Keys)
+    pub(super) fn splits_list(&mut self, line: u64, name: &str) -> Result<bool, Stop> {
+        let key = format!("{}{name}", self.path);
+        if self.options.falls_back_to_json && layout(self.options, key.as_bytes())?.is_none() {
+            let text = format!("lists are stored in JSON; {LAYOUT_FIX}");
+            return self.sink.warn(Warning::ListInJson, Place::line(line), &text).map(|()| false);
+        }
+        Ok(self.layout(line, &key, "list")? == Lists::Keys)
     }
 
     fn layout(&self, line: u64, key: &str, kind: &str) -> Result<Lists, Stop> {
