@@ -82,8 +82,9 @@ async fn cluster(nodes: u64) -> (Fake, Vec<String>) {
 
 fn jsonl(rows: impl IntoIterator<Item = (String, String)>) -> Vec<u8> {
     let mut text = Vec::new();
-    for (key, value) in rows {
-        let line = json!({"key": key, "value": value});
+    // With revisions, the lines are a stream of changes, which may repeat a key.
+    for (revision, (key, value)) in (2..).zip(rows) {
+        let line = json!({"key": key, "value": value, "mod_revision": revision});
         writeln!(text, "{line}").expect("memory");
     }
     text
@@ -118,7 +119,7 @@ async fn import_stores_last_line_of_each_key() {
         ("-", &text),
         ("-", &compressed),
     ] {
-        assert_eq!(run(&at, &["--yes", "del", "--prefix", ""]).await.code, 0);
+        assert_eq!(run(&at, &["--yes", "del", "--all"]).await.code, 0);
         let outcome = run_with(&at, &["-o", "json", "import", source], input).await;
         assert_eq!(outcome.code, 0, "{outcome:?}");
         let summary = outcome.json();
@@ -295,12 +296,12 @@ async fn export_and_import_round_trip() {
     let lines: Vec<&str> = exported.text().lines().collect();
     assert_eq!(lines[0], "{\"key\":\"empty\",\"value\":\"\"}");
     assert_eq!(lines[51], "{\"key_base64\":\"/wA=\",\"value_base64\":\"/v8=\"}");
-    assert_eq!(run(&at, &["--yes", "del", "--prefix", ""]).await.code, 0);
+    assert_eq!(run(&at, &["--yes", "del", "--all"]).await.code, 0);
     assert!(fake.contents().is_empty(), "all removed");
     assert_eq!(run_with(&at, &["import", "-"], &exported.stdout).await.code, 0);
     assert_eq!(fake.contents(), before);
     let part = run(&at, &["export", "--stale", "--prefix", "k/00", "--revision", "1"]).await;
-    assert_eq!((part.code, part.text()), (0, ""), "before the first key of that prefix was there");
+    assert_eq!((part.code, part.text()), (1, ""), "before the first key of that prefix was there");
 }
 
 /// A running `kvctl pipe`.

@@ -29,9 +29,12 @@ fn directory(series: &str) -> PathBuf {
 }
 
 /// Corrected bugs of release 0.1.0: the command, its old output, and the correct output.
-const CORRECTED: [(&str, &str, &str); 1] =
+const CORRECTED: [(&str, &str, &str); 2] = [
     // Follows the shell's convention; 7 could be the command's own exit code.
-    [("$ kvctl lock nightly -- no-such-program\n", "(exit code 7)", "(exit code 127)")];
+    ("$ kvctl lock nightly -- no-such-program\n", "(exit code 7)", "(exit code 127)"),
+    // A part of a range must not pass for all of it.
+    ("$ kvctl txn next.json\n", "count\t2\n", "more\tjobs/1\\x00\ncount\t2\n"),
+];
 
 /// Usage errors of release 0.1.0 that are now accepted as etcdctl's spelling.
 const NOW_ACCEPTED: [&str; 1] = ["$ kvctl lease grant 10"];
@@ -135,7 +138,7 @@ fn stable_lines<'a>(printed: &[&'a str], is_table: bool) -> Vec<&'a str> {
             if let Some(end) = rest.as_slice().iter().position(|line| *line == END_OF_USAGE) {
                 rest.nth(end);
             }
-        } else if !["hint: ", "warning: ", "level ", "waiting for lock "]
+        } else if !["hint: ", "warning: ", "level ", "condition did not hold", "waiting for lock "]
             .iter()
             .any(|advice| line.starts_with(advice))
             && (!is_table || line.starts_with("(exit code "))

@@ -39,7 +39,7 @@ macro_rules! transcripts {
 }
 
 transcripts! {
-    access apply differences errors examples habits help history imports keys layers leases locks members moving ranges snapshots status tour transactions
+    access apply differences errors examples habits help history imports intent keys layers leases locks members moving ranges snapshots status tour transactions
     upgrade watching
     #[ignore = "slow"] undo
     #[ignore = "needs etcdctl"] etcdctl
@@ -92,7 +92,7 @@ async fn replay(name: &str, text: &str, programs: &Programs) -> String {
     let cluster = match name {
         // These start their own clusters.
         "examples" | "tour" => None,
-        "habits" => Some(TestCluster::start(1).await.unwrap()),
+        "habits" | "intent" => Some(TestCluster::start(1).await.unwrap()),
         "access" | "leases" | "status" | "upgrade" => {
             Some(TestCluster::start_at_level(4, 1).await.unwrap())
         }

@@ -351,6 +351,10 @@ async fn kubernetes_secret_is_masked_on_a_terminal_and_intact_in_a_pipe() {
         let shown = on_terminal(&format!("{line} --show-secrets")).await;
         assert!(shown.contains("hunter22"), "{shown}");
     }
+    for line in ["range -o plain", "get s s -o plain", "log s -o plain", "diff 2 -o plain"] {
+        let masked = on_terminal(line).await;
+        assert!(masked.contains("Secret") && !masked.contains("hunter"), "{masked}");
+    }
     let piped = kvctl("get s").output().await.unwrap().stdout;
     assert_eq!(piped, [tests::kubernetes_secret("hunter22"), b"\n".to_vec()].concat());
 }

@@ -6,7 +6,7 @@ use crate::{layers::paths, rust_files, shown};
 
 /// The items of rustix that macOS has too, by module. Check the documentation for that target before adding one.
 const PORTABLE: [(&str, &str); 7] = [
-    ("event", "PollFd PollFlags poll"),
+    ("event", "PollFd PollFlags Timespec poll"),
     ("fs", "Access Mode access statvfs"),
     ("io", "Errno retry_on_intr"),
     (

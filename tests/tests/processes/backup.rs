@@ -264,12 +264,9 @@ async fn documented_rollback_cannot_empty_a_key() {
     shell(&cluster, "echo old | kvctl put config/limits -; kvctl put config/limits new", 0);
     assert_eq!(roll_back("1", 1), "new", "the key did not exist");
     assert_eq!(roll_back("2", 0), "old\n");
-    shell(&cluster, "kvctl compact 4", 0);
+    shell(&cluster, "kvctl compact --yes 4", 0);
     assert_eq!(roll_back("3", 4), "old\n", "the revision is compacted");
-    assert_contains(
-        &shell(&cluster, "true | kvctl put other -", 0),
-        "warning: standard input is empty",
-    );
+    assert_contains(&shell(&cluster, "true | kvctl put other -", 2), "standard input is empty");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -29,7 +29,7 @@ async fn the_role_backup_reads_everything_and_changes_nothing() {
     assert_contains(&shell(&cluster, "kvctl backup verify dest", 0), "includes 5 users");
     assert_eq!(report(&cluster, "admin backup list", 0)["backups"][0]["holding"], true);
     for denied in
-        ["put a 1", "user grant backup root", "compact 2", "lease grant 60s", "auth disable"]
+        ["put a 1", "user grant backup root", "compact 2 --yes", "lease grant 60s", "auth disable"]
     {
         assert_contains(&run(denied, 4), "backup may not");
     }
@@ -47,7 +47,7 @@ async fn an_added_role_of_that_name_gains_nothing() {
         0,
     );
     shell(&cluster, "admin user grant ci backup", 4);
-    let script = "admin upgrade finish; admin role add backup; admin role allow backup read ''; admin user grant ci backup
+    let script = "admin upgrade finish; admin role add backup; admin role allow backup read --all; admin user grant ci backup
         admin auth enable; kvctl --user ci --password-file secret snapshot save all.zst";
     assert_contains(&shell(&cluster, script, 0), "will not include users and roles");
 }
@@ -128,7 +128,7 @@ async fn defrag_names_the_copies_that_it_cannot_erase() {
     // The manifest names the first and the last key of each table.
     let script = format!(
         "rm {data}/member/wal/0.wal {data}/etcd-before-import.db
-        kvctl put secret-name 1; kvctl defrag; kvctl del secret-name; kvctl compact $(kvctl put a 1); kvctl defrag
+        kvctl put secret-name 1; kvctl defrag; kvctl del secret-name; kvctl compact --yes $(kvctl put a 1); kvctl defrag
         ! grep -r secret-name {data}"
     );
     shell(&cluster, &script, 0);

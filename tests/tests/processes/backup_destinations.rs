@@ -27,7 +27,7 @@ async fn a_copy_has_its_own_hold_but_another_name_does_not() {
         shell(&cluster, &format!("{script}; {elsewhere}"), 0);
         assert_eq!(positions(&cluster), expected, "{copy}");
     }
-    shell(&cluster, &format!("kvctl compact $(kvctl put a 3); {ONCE}"), 0);
+    shell(&cluster, &format!("kvctl compact --yes $(kvctl put a 3); {ONCE}"), 0);
     assert_eq!(covered(&cluster), [(2, 6)]);
 }
 
@@ -47,7 +47,11 @@ async fn an_empty_or_older_destination_takes_no_hold() {
     shell(&cluster, "rm -r dest; mv disk dest", 0);
     let mut runner = start(&cluster, "", "dest --interval 20ms");
     runner.freeze();
-    shell(&cluster, "mv dest disk; mkdir dest; kvctl put a 4; kvctl compact $(kvctl put a 5)", 0);
+    shell(
+        &cluster,
+        "mv dest disk; mkdir dest; kvctl put a 4; kvctl compact --yes $(kvctl put a 5)",
+        0,
+    );
     runner.thaw();
     wait_for_log(&mut runner, "but the backup of that name");
     runner.freeze();

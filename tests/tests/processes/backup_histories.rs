@@ -64,7 +64,9 @@ async fn recover_ahead_of_the_backup(level: &str) -> Cluster {
     let id = report(&cluster, "kvctl backup list", 0)["incarnation"]["id"].take();
     shell(
         &cluster,
-        &format!("kvctl compact $(kvctl put b 1); kvctl backup run dest --once --incarnation {id}"),
+        &format!(
+            "kvctl compact --yes $(kvctl put b 1); kvctl backup run dest --once --incarnation {id}"
+        ),
         0,
     );
     cluster
@@ -119,7 +121,7 @@ async fn a_hold_does_not_shrink_while_its_backup_stands_still() {
     assert!(before >= Some(500_000), "{before:?}");
     shell(
         &cluster,
-        "for n in 1 2 3; do last=$(kvctl put tick $n); done; kvctl compact $((last - 2))",
+        "for n in 1 2 3; do last=$(kvctl put tick $n); done; kvctl compact --yes $((last - 2))",
         0,
     );
     restart(&mut cluster).await;

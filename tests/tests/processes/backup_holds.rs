@@ -133,7 +133,7 @@ async fn compacted_changes_from_the_cache_are_not_saved_without_their_times() {
     let cluster = started_with(&[]).await;
     let script = format!(
         "kvctl put a 1; {ONCE}; kvctl put a 2; {ONCE}; kvctl backup drop dest
-        kvctl put a 3; kvctl put a 4; kvctl compact $(kvctl put a 5); {ONCE}"
+        kvctl put a 3; kvctl put a 4; kvctl compact --yes $(kvctl put a 5); {ONCE}"
     );
     assert_contains(&shell(&cluster, &script, 0), "the backup has a gap");
     assert_eq!(covered(&cluster), [(2, 3), (6, 6)]);

@@ -181,12 +181,12 @@ async fn one_users_damage_is_undone_from_a_backup_after_a_compaction() {
         alice() { kvctl --user alice --password-file <(echo "alice's") --yes "$@"; }
         for key in pods/shop/a pods/shop/b secrets/shop/c pods/other/d; do admin put "$key" good; done > /dev/null
         admin backup run dest --once &> /dev/null
-        { admin put pods/shop/b better; first=$(alice put pods/shop/b bad); alice del --prefix ''; alice put pods/shop/new bad
+        { admin put pods/shop/b better; first=$(alice put pods/shop/b bad); alice del --all; alice put pods/shop/new bad
           admin put secrets/shop/c rotated; last=$(admin put beat 1); admin backup run dest --once
           admin compact "$last"; alice put pods/shop/late bad; } &> /dev/null
         admin revert --since "$first" --by alice 2>&1 | tail -1 || true
         admin log --backup dest --by alice --match '*/shop/?' 2> /dev/null | cut -f2,3,5
-        admin revert --since "$first" --by alice --match '*/shop/*' --backup dest 2> /dev/null
+        admin revert --since "$first" --by alice --match '*/shop/*' --partial --show-values --backup dest 2> /dev/null
         admin range
         admin diff --backup dest "$((first - 2))" "$first" | cut -f1,3- || true
     "#;

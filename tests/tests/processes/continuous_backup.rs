@@ -89,8 +89,11 @@ fn lines_with(cluster: &Cluster, file: &str, field: &str) -> Vec<Value> {
 /// Checks that the backup has the same keys at `revision` as the cluster, with the same metadata.
 #[track_caller]
 pub(crate) fn assert_restores(cluster: &Cluster, revision: u64) -> String {
-    let said =
-        shell(cluster, &format!("kvctl backup restore dest --to {revision} --save at.zst"), 0);
+    let said = shell(
+        cluster,
+        &format!("kvctl --yes backup restore dest --to {revision} --save at.zst"),
+        0,
+    );
     let expected = shell(cluster, &format!("admin range --revision {revision} -o json"), 0);
     let expected: Vec<Value> =
         expected.lines().map(|it| serde_json::from_str(it).unwrap()).collect();
@@ -313,7 +316,7 @@ async fn missing_or_damaged_file_is_named_before_anything_is_written() {
     damage(&snapshots[1], &|| assert_contains(&assert_restores(&cluster, 8), &name(&snapshots[1])));
     damage(&segments[1], &|| drop(assert_restores(&cluster, 8)));
 
-    shell(&cluster, "kvctl del --prefix '' --yes", 0);
+    shell(&cluster, "kvctl del --all --yes", 0);
     let revision = shell(&cluster, "kvctl range --count -o json", 0);
     let index = cluster.root().join("dest/index.zst");
     for (file, to) in
@@ -393,7 +396,7 @@ async fn compaction_without_a_hold_leaves_a_reported_gap() {
     let mut cluster = with_four_segments().await;
     shell(&cluster, "kvctl backup drop dest; kvctl put d 1; kvctl put d 2", 0);
     let in_the_gap = rfc_3339(&cluster, SystemTime::now());
-    shell(&cluster, "kvctl put d 3; kvctl compact 11", 0);
+    shell(&cluster, "kvctl put d 3; kvctl compact --yes 11", 0);
     restart(&mut cluster).await;
     let script = format!("{ONCE}; kvctl put d 4; {ONCE}");
     assert_contains(&shell(&cluster, &script, 0), "the changes after revision 8 were compacted");
@@ -409,7 +412,7 @@ async fn compaction_without_a_hold_leaves_a_reported_gap() {
     assert_restores(&cluster, 12);
 
     // A watch can start at the compaction revision, even if that is a delete.
-    shell(&cluster, "kvctl backup drop dest; kvctl del d; kvctl compact 13", 0);
+    shell(&cluster, "kvctl backup drop dest; kvctl del d; kvctl compact --yes 13", 0);
     restart(&mut cluster).await;
     shell(&cluster, ONCE, 0);
     assert_eq!(covered(&cluster), [(2, 8), (11, 13)]);
@@ -528,7 +531,7 @@ async fn idle_store_is_covered_without_new_files() {
     runner.terminate();
     assert_eq!(runner.wait().code(), Some(0));
     assert_eq!(files(&cluster, "changes").len(), 1);
-    shell(&cluster, &format!("kvctl backup restore dest --to {to} --save at.zst"), 0);
+    shell(&cluster, &format!("kvctl --yes backup restore dest --to {to} --save at.zst"), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -587,7 +590,8 @@ async fn revisions_without_times_are_never_restored_too_late() {
     shell(&cluster, &format!("{ONCE}; kvctl put a 1; {ONCE}; kvctl put a 2"), 0);
     let to = rfc_3339(&cluster, SystemTime::now());
     shell(&cluster, &format!("kvctl put a 3; {ONCE}"), 0);
-    let said = shell(&cluster, &format!("kvctl backup restore dest --to {to} --save at.zst"), 0);
+    let said =
+        shell(&cluster, &format!("kvctl --yes backup restore dest --to {to} --save at.zst"), 0);
     assert_contains(&said, "have no recorded times");
     assert_contains(&said, "rebuilt revision 2,");
     assert_restores(&cluster, 3);

@@ -123,7 +123,7 @@ async fn a_wiped_cluster_does_not_take_over_the_backup() {
     shell(&cluster, &format!("kvctl put a 1; {ONCE}"), 0);
     wipe(&mut cluster, &[]).await;
     // No history is left to compare.
-    shell(&cluster, "kvctl put b 1; kvctl put b 2; kvctl compact $(kvctl put b 3)", 0);
+    shell(&cluster, "kvctl put b 1; kvctl put b 2; kvctl compact --yes $(kvctl put b 3)", 0);
     assert_contains(&shell(&cluster, ONCE, 4), "an earlier incarnation");
     assert_eq!(covered(&cluster), [(2, 2)]);
 }

@@ -89,14 +89,14 @@ async fn compacting_all_history_frees_a_full_store_and_changes_no_key() {
     };
     fill(1).await;
     let before = shell(&cluster, "kvctl range -o json", 0);
-    shell(&cluster, "kvctl compact --all", 0);
+    shell(&cluster, "kvctl compact --yes --all", 0);
     assert!(shell(&cluster, "kvctl range -o json", 0) == before, "a key has changed");
 
     // The keys alone fill the store.
     kv.delete("k/0").await.unwrap();
-    shell(&cluster, "kvctl compact --all; kvctl defrag", 0);
+    shell(&cluster, "kvctl compact --yes --all; kvctl defrag", 0);
     fill(100).await;
-    assert_contains(&shell(&cluster, "kvctl compact --all", 4), "except for the values");
+    assert_contains(&shell(&cluster, "kvctl compact --yes --all", 4), "except for the values");
     let older = kv.get("k/0").at(kv.revision().await.unwrap() - 1).await;
     assert_eq!(older.unwrap_err().kind(), ErrorKind::Compacted);
 }

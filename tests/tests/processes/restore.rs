@@ -179,7 +179,8 @@ async fn a_rollback_keeps_the_lease() {
     let found = kv.get("key").await.unwrap().unwrap();
     assert_eq!((&*found.value, found.lease), (&b"old"[..], lease));
     kv.revoke_lease(lease).await.unwrap();
-    assert_contains(&shell(&cluster, &rollback, 0), "it will not expire");
+    assert_contains(&shell(&cluster, &rollback, 2), "--permanent");
+    shell(&cluster, &format!("{rollback} --permanent"), 0);
 }
 
 /// The earlier attempt may still be running. It used to go on, and report success without the keys that had been deleted.

@@ -29,7 +29,7 @@ async fn a_key_of_another_live_lease_is_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_split_transaction_is_reported() {
+async fn a_split_transaction_is_refused() {
     let cluster = Cluster::started(programs!(), 1).await;
     let kv = cluster.client().await;
     kv.put("a", "100").await.unwrap();
@@ -41,14 +41,33 @@ async fn a_split_transaction_is_reported() {
         ("--since 3", false),
         ("b --to 3", false),
     ] {
-        let said = shell(&cluster, &format!("kvctl revert --dry-run {options}"), 0);
+        let revert = format!("kvctl revert --dry-run {options}");
+        let said = shell(&cluster, &revert, if is_split { 2 } else { 0 });
         assert_eq!(
             said.contains("only in part: revision 3 also changed b"),
             is_split,
             "{options}: {said}"
         );
-        assert_eq!(said.contains("warning"), is_split, "{options}: {said}");
+        shell(&cluster, &format!("{revert} --partial"), 0);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_split_is_noticed_by_a_user_who_may_read_only_one_folder() {
+    let cluster = Cluster::started(programs!(), 1).await;
+    let script = r"echo x > secret; admin user add root < secret; admin user grant root root; admin user add bank < secret
+        admin role add bank; admin role allow bank read bank/; admin user grant bank bank; admin auth enable
+        good=$(admin put bank/a 100); printf 'then del bank/a\nthen put bank/b 100' | admin txn
+        kvctl --user bank --password-file secret revert bank/a --to $good --dry-run";
+    assert_contains(&shell(&cluster, script, 2), "also changed bank/b");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_returns_to_a_lease_that_is_alive() {
+    let cluster = Cluster::started(programs!(), 1).await;
+    let script = "kvctl lease grant 1h --id 7; good=$(kvctl put a old --lease 7); kvctl put a new
+        kvctl put a --from-revision $good; kvctl export";
+    assert_contains(&shell(&cluster, script, 0), r#"{"key":"a","value":"old","lease":7}"#);
 }
 
 #[tokio::test(flavor = "multi_thread")]

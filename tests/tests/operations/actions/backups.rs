@@ -71,15 +71,19 @@ pub(super) fn revert(world: &mut World<'_>, _: &mut Script) -> Outcome {
         world.kvctl(&format!("put {folder}{key} good"))?;
     }
     let since = catch_up(world)? + 1;
-    world.kvctl(&format!("del --prefix {folder} --yes"))?;
+    // A retry after a lost response finds no key, which exits with 1.
+    eventually("the delete", || {
+        let output = world.try_kvctl(&format!("del --prefix {folder} --yes"));
+        ensure(matches!(output.status.code(), Some(0 | 1)), || text(&output))
+    })?;
     let until = world.write()?;
     world.kvctl(&format!("put {folder}b later"))?;
     // The cluster's history must start where the backup ends, since `revert` does not read across a gap.
     let saved = catch_up(world)?;
-    world.kvctl(&format!("compact {saved}"))?;
+    world.kvctl(&format!("compact --yes {saved}"))?;
     let source = format!("--backup {} {}", destination(world), identity(world));
     world.kvctl(&format!(
-        "revert --prefix {folder} --since {since} --until {until} {source} --yes"
+        "revert --prefix {folder} --since {since} --until {until} {source} --partial --yes"
     ))?;
     let client = world.client(&world.model.hosts(State::is_healthy));
     let found = eventually("a read", || {

@@ -72,7 +72,7 @@ pub(super) fn all_copies(world: &mut World<'_>, _: &mut Script) -> Outcome {
     }
     world.kvctl(&format!("del {key}"))?;
     super::backups::drop_hold(world)?;
-    world.kvctl(&format!("compact {}", world.write()?)).map(drop)
+    world.kvctl(&format!("compact --yes {}", world.write()?)).map(drop)
 }
 
 /// Damages any byte of a table or a blob file. It may be in history, which only a compaction or a snapshot reads.

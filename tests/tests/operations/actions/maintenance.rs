@@ -85,7 +85,7 @@ pub(super) fn bulk_write(world: &mut World<'_>, _: &mut Script) -> Outcome {
 /// Discards all history.
 pub(super) fn compact(world: &mut World<'_>, _: &mut Script) -> Outcome {
     only_if(world.model.is_available())?;
-    world.kvctl(&format!("compact {}", world.write()?)).map(drop)
+    world.kvctl(&format!("compact --yes {}", world.write()?)).map(drop)
 }
 
 /// Limits a prefix, whose usage is checked after every later step. A write beyond a limit must have no effect.

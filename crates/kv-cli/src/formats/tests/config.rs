@@ -96,8 +96,8 @@ fn yaml_values_are_stored_as_written() {
         ("#fff", "is missing"),
     ] {
         let (text, message) = (format!("a: 1\nb: {value}\nd: 2"), format!("line 2…{problem}"));
-        check("x.yml", &text, &[], &[&message]);
-        check("x.yml --skip-bad", &text, &["a=1", "d=2"], &[&message]);
+        check("x.yml --lists json", &text, &[], &[&message]);
+        check("x.yml --lists json --skip-bad", &text, &["a=1", "d=2"], &[&message]);
     }
     check("x.yml", "a: 1\nb: 'open", &[], &["not YAML"]);
     check("x.yml", "a: {{ name }}", &[], &["render the template"]);
@@ -214,7 +214,7 @@ fn other_text_is_not_taken_for_configuration() {
 
 #[test]
 fn an_empty_header_is_not_etcds() {
-    let outcome = read_text("a.json", r#"{"header":{},"title":"x"}"#);
+    let outcome = read_text("a.json --lists json", r#"{"header":{},"title":"x"}"#);
     assert!(outcome.pairs().contains(&"title=x".to_owned()), "{outcome:?}");
 }
 
