@@ -7,6 +7,8 @@ use std::{
     process::{Command, Stdio},
 };
 
+use futures::StreamExt as _;
+use kv_client::WatchEvent;
 use raft_core::NodeId;
 use serde_json::Value;
 use tests::{
@@ -16,7 +18,7 @@ use tests::{
 };
 
 /// The input is fed in parts, so that the import is active during every membership change.
-const PARTS: usize = 8;
+const PARTS: usize = 9;
 
 /// Runs a command, asserts success, and returns its JSON output.
 #[track_caller]
@@ -90,6 +92,13 @@ async fn every_node_is_replaced_during_an_import() {
     let mut feed = |parts: &mut dyn Iterator<Item = &[&str]>| {
         stdin.write_all(parts.next().unwrap().concat().as_bytes()).unwrap();
     };
+
+    // The import holds the start of a pipe back, and its writes should meet the changes.
+    let kv = cluster.client().await;
+    let mut changes = kv.watch(kv_client::all()).from_revision(1).open();
+    feed(&mut parts);
+    while !matches!(changes.next().await.unwrap().unwrap(), WatchEvent::Changes { .. }) {}
+    drop((changes, kv));
 
     for expected in 2..=4 {
         feed(&mut parts);
