@@ -264,6 +264,8 @@ fn messages_of_version_13_match_golden_bytes() {
     add(&mut found, LeaderResponse::Read(Ok(reads)));
     add(&mut found, LeaderRequest::Access {});
     add(&mut found, LeaderResponse::Access("x".into()));
+    add(&mut found, ManageRequest::MayUse(KeyRange::prefix("a/")));
+    add(&mut found, ManageResponse::MayUse(true));
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/v13.txt");
     if std::env::var_os("BLESS").is_some() {
         std::fs::write(path, &found).unwrap();

@@ -3,7 +3,7 @@
 use kv_node::{base::read_request::ReadRequest, handle::data_age::BEHIND};
 use kv_replica::Usage;
 use kv_state::access::{Keys, Need};
-use kv_types::{AdminResponse, Consistency, Fault, Listed, QuotaUse};
+use kv_types::{AdminResponse, Consistency, Fault, KeyRange, Listed, QuotaUse, other_lock_queue};
 
 use super::{
     Service,
@@ -25,7 +25,19 @@ impl Service {
         }
         if let AdminResponse::LockKeys(keys) = response {
             let auth = self.auth_of(&pending.ctx);
-            keys.retain(|it| auth.permits(Need::Read(Keys::One(&it.key))));
+            // A client of the other kind of lock must wait for them, whether or not it may read them.
+            let is_rival = |queue: &[u8]| {
+                let own = KeyRange::prefix([&other_lock_queue(queue)[..], b"/"].concat());
+                auth.permits(Need::Write(Keys::Range(&own)))
+            };
+            let is_rival = matches!(&pending.action, Action::Read(ReadRequest::LockKeys(Some(queue))) if is_rival(queue));
+            keys.retain_mut(|it| {
+                let may_read = auth.permits(Need::Read(Keys::One(&it.key)));
+                if !may_read {
+                    it.value.clear();
+                }
+                may_read || is_rival
+            });
         }
         if let AdminResponse::Listed(Listed::Lease { keys: Some(keys), .. }) = response
             && !keys.is_empty()

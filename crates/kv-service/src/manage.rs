@@ -78,6 +78,10 @@ impl Service {
             ManageRequest::Takeover(request) => {
                 ManageResponse::Takeover(self.take_over(ctx, request).await?)
             }
+            ManageRequest::MayUse(range) => {
+                let needs = [Need::Read, Need::Write].map(|need| need(Keys::Range(&range)));
+                ManageResponse::MayUse(needs.into_iter().all(|need| self.permits(ctx, need)))
+            }
         })
     }
 

@@ -35,6 +35,8 @@ pub enum ManageRequest {
     },
     /// A step of a takeover. Needs protocol version 12.
     Takeover(crate::takeover::TakeoverRequest),
+    /// Asks whether the client may read and write these keys. Unlike an attempt, it counts as no denial. Needs protocol version 13.
+    MayUse(crate::KeyRange),
 }
 
 impl ManageRequest {
@@ -49,6 +51,7 @@ impl ManageRequest {
             | Self::Disconnect { .. } => TYPED_VERSION,
             Self::CreatedLeases { .. } => TTL_VERSION,
             Self::Takeover(_) => TAKEOVER_VERSION,
+            Self::MayUse(_) => crate::MAY_USE_VERSION,
         }
     }
 }
@@ -70,6 +73,8 @@ pub enum ManageResponse {
     CreatedLeases(crate::ttl::CreatedLeases),
     /// The result of a step of a takeover.
     Takeover(crate::takeover::TakeoverResponse),
+    /// Whether the client has the permissions.
+    MayUse(bool),
 }
 
 /// What every member can be asked for.

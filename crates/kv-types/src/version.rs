@@ -25,6 +25,8 @@ pub const TTL_VERSION: u16 = 12;
 pub const TAKEOVER_VERSION: u16 = 12;
 /// The first version in which a follower forwards reads.
 pub const FORWARDED_READS_VERSION: u16 = 13;
+/// The first version in which a client can ask for its permission on keys.
+pub const MAY_USE_VERSION: u16 = 13;
 /// The newest protocol version of nodes and `kv-client`.
 pub const CURRENT_VERSION: u16 = FORWARDED_READS_VERSION;
 

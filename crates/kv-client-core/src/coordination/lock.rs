@@ -21,7 +21,7 @@ use kv_types::{Compare, KeyValue, Relation};
 use crate::client::Client;
 use crate::coordination::fence::Fence;
 use crate::coordination::lease::Lease;
-use crate::coordination::lock_kind::{Kind, Queue, is_free_for_etcd, rivals};
+use crate::coordination::lock_kind::{Kind, Queue, is_free_for_etcd, rivals, wait_for_rival};
 use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::kv::feed::retry_transient;
 use crate::kv::keys::{IntoBytes, check_key, prefix};
@@ -432,7 +432,8 @@ impl LockGuard {
             && is_free_for_etcd(&self.client, &lock.name).await?;
         let twin = has_twin.then(|| Queue::new(Kind::Etcd, &lock.name).entry(self.lease.id()));
         let created = match join(twin).await {
-            Err(error) if has_twin && error.kind() == ErrorKind::Denied => join(None).await,
+            // The job that needs the lock may be the one that makes room there.
+            Err(error) if has_twin && error.kind() == ErrorKind::LimitExceeded => join(None).await,
             created => created,
         }?;
         self.fence = match created.results.first() {
@@ -457,7 +458,10 @@ impl LockGuard {
                 let Some(last) = before.last() else { return Ok(()) };
                 on_wait(&before);
                 // Watch only the predecessor, so that a release wakes a single waiter.
-                this.client.wait_for_deletion(&last.key, last.create_revision).await?;
+                match lock.queue().contains(&last.key) {
+                    true => this.client.wait_for_deletion(&last.key, last.create_revision).await?,
+                    false => wait_for_rival(&this.client, lock.kind, &lock.name, last).await?,
+                }
             }
         };
         kv_runtime::select! {

@@ -8,11 +8,17 @@
 //! A scoped client puts its prefix before either. A client of this library waits for all earlier keys of both kinds, and since that order is
 //! total, no two wait for each other.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use kv_types::{AdminRequest, AdminResponse, KeyValue, NATIVE_LOCKS, Response, lock_queue};
+use kv_types::{
+    AdminRequest, AdminResponse, KeyValue, MAY_USE_VERSION, ManageRequest, ManageResponse,
+    NATIVE_LOCKS, Response, lock_queue,
+};
 
 use crate::client::Client;
 use crate::error::{Effect, ErrorKind, Result};
+use crate::kv::feed::retry_transient;
 use crate::kv::operation::mismatch;
 
 /// The length of the suffix of a native queue entry.
@@ -20,6 +26,9 @@ const LEASE_ID_DIGITS: usize = 16;
 
 /// The number of keys under a name that show whether it is a prefix of data.
 const ENTRIES_EXAMINED: u64 = 16;
+
+/// The interval at which a client looks for the end of a lock that it may not watch.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The layout of a lock's keys.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -72,7 +81,7 @@ impl Queue {
     }
 }
 
-/// Returns the keys of all locks, or one key of `queue`.
+/// Returns the keys of all locks, or the oldest key of `queue`.
 async fn lock_keys(client: &Client, queue: Option<Bytes>) -> Result<Vec<KeyValue>> {
     let response = client.administer(AdminRequest::LockKeys { queue }).await?;
     let Response::Admin(AdminResponse::LockKeys(keys)) = response else {
@@ -81,31 +90,56 @@ async fn lock_keys(client: &Client, queue: Option<Bytes>) -> Result<Vec<KeyValue
     Ok(keys)
 }
 
-/// Returns the entries of the other kind of lock with the same name, as far as the client may read them.
+/// Returns the entries of the other kind of lock with the same name. A client that may not read them gets only the oldest.
 pub(crate) async fn rivals(client: &Client, kind: Kind, name: &[u8]) -> Result<Vec<KeyValue>> {
     let prefix = Queue::new(kind.other(), name).prefix;
     let queue = prefix.slice(..prefix.len() - 1);
-    // The name may also be the prefix of much data. This search is bounded, needs no permission, and usually finds nothing.
-    let first = lock_keys(client, Some(queue.clone())).await?;
-    if first.is_empty() {
-        return Ok(first);
+    // The name may also be the prefix of much data. This search is bounded, and usually finds nothing.
+    let oldest = lock_keys(client, Some(queue.clone())).await?;
+    if oldest.is_empty() || !may_use(client, &prefix).await? {
+        return Ok(oldest);
     }
-    let mut entries = match client.read_all(crate::prefix(&prefix)).await {
-        Err(error) if error.kind() == ErrorKind::Denied => first,
-        entries => entries?,
-    };
+    let mut entries = client.read_all(crate::prefix(&prefix)).await?;
     entries.retain(|entry| lock_queue(&entry.key, entry.lease) == Some(&queue));
     Ok(entries)
+}
+
+/// Waits until `entry` has left the other kind of lock, or may have.
+pub(crate) async fn wait_for_rival(
+    client: &Client,
+    kind: Kind,
+    name: &[u8],
+    entry: &KeyValue,
+) -> Result<()> {
+    let prefix = Queue::new(kind.other(), name).prefix;
+    if retry_transient(|| may_use(client, &prefix)).await? {
+        return client.wait_for_deletion(&entry.key, entry.create_revision).await;
+    }
+    tokio::time::sleep(POLL_INTERVAL).await;
+    Ok(())
 }
 
 /// Returns whether a key in the etcd lock of this name would be neither denied nor among other data.
 ///
 /// etcd's clients take any key there for a holder, so a prefix with data cannot be their lock.
 pub(crate) async fn is_free_for_etcd(client: &Client, name: &[u8]) -> Result<bool> {
-    let keys = crate::prefix(Queue::new(Kind::Etcd, name).prefix);
-    match client.range(keys).limit(ENTRIES_EXAMINED).keys_only().await {
-        Ok(page) => Ok(page.items.iter().all(|it| lock_queue(&it.key, it.lease).is_some())),
-        Err(error) if error.kind() == ErrorKind::Denied => Ok(false),
+    let prefix = Queue::new(Kind::Etcd, name).prefix;
+    if !may_use(client, &prefix).await? {
+        return Ok(false);
+    }
+    let page = client.range(crate::prefix(prefix)).limit(ENTRIES_EXAMINED).keys_only().await?;
+    Ok(page.items.iter().all(|it| lock_queue(&it.key, it.lease).is_some()))
+}
+
+/// Returns whether the client may read and write under `prefix`. A denied attempt would be audited, and count towards an alert.
+async fn may_use(client: &Client, prefix: &Bytes) -> Result<bool> {
+    // During an upgrade from 0.7.0, the request would wait for the nodes that are down.
+    if client.directory().too_old(MAY_USE_VERSION).is_some() {
+        return Ok(false);
+    }
+    match client.manage(ManageRequest::MayUse(crate::prefix(client.full_key(prefix)))).await {
+        Ok(response) => Ok(response == ManageResponse::MayUse(true)),
+        Err(error) if error.kind() == ErrorKind::Unsupported => Ok(false),
         Err(error) => Err(error),
     }
 }

@@ -26,10 +26,11 @@ impl Reads<'_> {
         let (range, mut found, mut searched) = (KeyRange::prefix([queue, b"/"].concat()), None, 0);
         let read = compare::scan(&view, &range, |mut scanned| {
             if lock_queue(scanned.key(), scanned.header.lease) == Some(queue) {
-                found = Some(scanned.row(true)?.key_value(Bytes::copy_from_slice(scanned.key())));
+                let entry = scanned.row(true)?.key_value(Bytes::copy_from_slice(scanned.key()));
+                found = found.take().into_iter().chain([entry]).min_by_key(|it| it.create_revision);
             }
             searched += 1;
-            Ok(found.is_none() && searched < SEARCHED_KEYS_MAX)
+            Ok(searched < SEARCHED_KEYS_MAX)
         });
         read.map_err(|error| self.storage(&error))?;
         Ok(found)
