@@ -121,6 +121,12 @@ impl Service {
         text.ok_or(Fault::ShuttingDown { node: self.local.node() })
     }
 
+    /// Returns whether the node refuses clients until authentication is enabled.
+    #[must_use]
+    pub fn awaits_auth(&self) -> bool {
+        self.monitor.protection().awaits_auth
+    }
+
     /// Returns the variables of etcd's `/debug/vars` that do not describe the Go runtime, as JSON.
     ///
     /// # Errors

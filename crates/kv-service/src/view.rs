@@ -2,8 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_config::{listen::Scheme, operations::OperationsConfig};
-use kv_net::Port;
+use kv_config::operations::OperationsConfig;
 use kv_replica::Usage;
 use kv_state::{CounterFloors, StateReader, access::Access, audit::AuditScope, jobs::Applied};
 use kv_telemetry::{Telemetry, jobs::FailingJobs};
@@ -16,10 +15,7 @@ use kv_node::{
     base::local::LocalNode,
     cluster::{
         ClusterHandle,
-        tls::{
-            NodeTls,
-            listener::{Anonymous, Arrival, Requirements},
-        },
+        tls::{NodeTls, listener::Requirements},
     },
     driver::capacity::Capacity,
     handle::ConsensusHandle,
@@ -260,23 +256,16 @@ impl NodeView {
 
     /// Passes the requirements on connections to `decide`.
     pub fn with_requirements<T>(&self, decide: impl FnOnce(Requirements<'_>) -> T) -> T {
-        decide(Requirements {
-            settings: &self.settings(),
-            tls: self.tls.as_deref(),
-            cluster_requires_tls: self.auth.live.now().requires_tls(),
-        })
+        let (settings, access) = (self.settings(), self.auth.live.now());
+        decide(Requirements::new(&settings, self.tls.as_deref(), Some(&access)))
     }
 
-    /// Returns whether this node refuses other machines' clients without TLS.
+    /// Returns whether this node refuses all connections without TLS.
     #[must_use]
     pub fn requires_tls(&self) -> bool {
-        let arrival = Arrival {
-            port: Port::Client,
-            scheme: Scheme::Unspecified,
-            is_encrypted: false,
-            is_local: false,
-        };
-        self.with_requirements(|it| it.anonymous(arrival)) == Anonymous::NeedsTls
+        self.tls
+            .as_ref()
+            .is_some_and(|tls| tls.is_required() || self.auth.live.now().requires_tls())
     }
 
     /// Returns whether the node is shutting down.

@@ -150,7 +150,7 @@ pub fn advice(input: &AdviceInput) -> Vec<String> {
     all.extend(input.file_system.map(|it| it.text().to_owned()));
     if !open_ports.is_empty() {
         all.push(format!(
-            "any client that can reach {} can read and write everything: set up TLS and users, or keep the port on a network you trust",
+            "any client that can reach {} can read and write everything: unless you trust that network, set up TLS and users, and remove `insecure` or etcd's http:// URLs",
             open_ports.join(" and ")
         ));
     }

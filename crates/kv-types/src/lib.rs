@@ -28,7 +28,6 @@ mod name;
 mod ordered;
 mod outcome;
 mod overload;
-mod protection;
 mod redacted;
 mod repair;
 #[doc(hidden)]
@@ -67,7 +66,6 @@ pub use name::show_name;
 pub use ordered::*;
 pub use outcome::*;
 pub use overload::Overload;
-pub use protection::*;
 pub use redacted::Redacted;
 pub use repair::*;
 pub use since::Since;

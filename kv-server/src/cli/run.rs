@@ -140,7 +140,8 @@ fn serve(
     }
     let (mut restarts, mut after_removal) = (VecDeque::new(), None);
     loop {
-        let ((config, mut operations), progress) = shared.starting();
+        let (started_with, progress) = shared.starting();
+        let (config, mut operations) = started_with.clone();
         operations.members.after_removal = after_removal.take();
         let observer = Some(Arc::clone(&progress));
         let server = match Server::start_observed(&config, &operations, observer, etcd.take()) {
@@ -159,7 +160,7 @@ fn serve(
             }
             Err(error) => return refuse(&error.to_string()),
         };
-        shared.running(server.control());
+        shared.running(server.control(), &started_with);
         on_start(&server);
         server.wait_for_end();
         shared.stopped();
@@ -227,11 +228,17 @@ impl SharedState {
         (state.settings.clone(), progress)
     }
 
-    /// Records that the node is running. Stops it immediately if a stop was already requested.
-    fn running(&self, control: Control) {
+    /// Records that the node is running, and passes on a stop or a reload that was requested while it started.
+    fn running(&self, control: Control, started_with: &(ServerConfig, OperationsConfig)) {
         let mut state = self.0.lock();
         if state.is_stopping {
             control.stop();
+        }
+        if state.settings != *started_with
+            && let Err(error) = control.reload(&state.settings.0, &state.settings.1)
+        {
+            (state.settings, state.refused_reload) =
+                (started_with.clone(), Some(error.to_string()));
         }
         control.report_reload(state.refused_reload.as_deref());
         state.activity = Activity::Running(control);

@@ -58,6 +58,10 @@ pub struct Head {
     pub created: String,
     /// The users, roles and auth state.
     pub access: SavedAccess,
+    /// Whether peers needed a certificate. Like the next, it is a setting of the nodes, which a restore can only check.
+    pub had_peer_certificates: bool,
+    /// Whether clients needed a certificate.
+    pub had_client_certificates: bool,
 }
 
 impl Head {
@@ -128,6 +132,12 @@ impl<W: Write> Writer<W> {
             .with("created", head.created.as_str());
         if head.incarnation != IncarnationId::default() {
             first = first.with("incarnation", head.incarnation.to_string());
+        }
+        if head.had_peer_certificates {
+            first = first.with("peer_certificates", true);
+        }
+        if head.had_client_certificates {
+            first = first.with("client_certificates", true);
         }
         writer.line(&head.access.write(first))?;
         Ok(writer)
@@ -389,6 +399,8 @@ fn read_head(mut line: Fields) -> Result<Head, String> {
         revision: line.required("revision", Fields::number)?,
         created: line.required("created", Fields::text)?,
         access: SavedAccess::read(&mut line)?,
+        had_peer_certificates: line.flag("peer_certificates")?,
+        had_client_certificates: line.flag("client_certificates")?,
     })
 }
 
@@ -417,7 +429,7 @@ mod tests {
             incarnation: IncarnationId(0),
             revision: 812,
             created: "2026-01-31T12:00:00Z".to_owned(),
-            access: SavedAccess::Unknown,
+            ..Head::default()
         }
     }
 

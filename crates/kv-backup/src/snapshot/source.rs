@@ -13,7 +13,7 @@ use kv_client_core::{
     Client, all,
     internals::{LeaseHistory as _, system_time},
 };
-use kv_types::{IMPORT_MARKER, RESTORE_MARKER, health::Health, unix_ms};
+use kv_types::{IMPORT_MARKER, Protection, RESTORE_MARKER, health::Health, unix_ms};
 
 use super::{Head, Record, SavedAccess};
 use crate::error::BackupError;
@@ -47,12 +47,25 @@ impl Source {
         check_not_importing(kv, &access).await?;
         let cluster_id = kv.directory().cluster_id().map(|id| id.to_string()).unwrap_or_default();
         let own_ms = unix_ms(SystemTime::now());
-        let now_ms = kv.cluster().clocks().await.confirmed_ms(own_ms).unwrap_or(own_ms);
+        let cluster = kv.cluster();
+        let (clocks, status) = tokio::join!(cluster.clocks(), cluster.report());
+        let now_ms = clocks.confirmed_ms(own_ms).unwrap_or(own_ms);
+        let any = |needs: fn(Protection) -> bool| {
+            status.nodes.iter().any(|it| needs(it.details.protection))
+        };
         let created = humantime::format_rfc3339_seconds(system_time(now_ms)).to_string();
         Ok(Self {
             kv: kv.with_held_history(),
             written_ms: written_at(kv, revision).await?,
-            head: Head { cluster_id, incarnation, revision, created, access },
+            head: Head {
+                cluster_id,
+                incarnation,
+                revision,
+                created,
+                access,
+                had_peer_certificates: any(|it| it.needs_peer_certificate),
+                had_client_certificates: any(|it| it.needs_client_certificate),
+            },
             leases,
         })
     }

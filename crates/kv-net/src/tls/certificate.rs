@@ -142,6 +142,13 @@ impl fmt::Debug for Certificate {
     }
 }
 
+/// Returns whether an address is known to be on this machine without a lookup.
+#[must_use]
+pub fn is_loopback(address: &str) -> bool {
+    let host = host_of(address);
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
+}
+
 /// Returns the host of `address`, which is a host, `host:port` or a URL. An IPv6 address loses its brackets.
 #[must_use]
 pub fn host_of(address: &str) -> &str {

@@ -45,7 +45,7 @@ pub use self::rotation::Rotation;
 #[doc(hidden)]
 pub use self::trusted::TrustedCas;
 pub use self::{
-    certificate::{Certificate, Validity, host_of},
+    certificate::{Certificate, Validity, host_of, is_loopback},
     connector::TlsConnector,
     files::{Identity, TlsError},
     protocols::{Protocols, Version},

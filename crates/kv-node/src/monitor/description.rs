@@ -130,6 +130,8 @@ impl Redact for NodeDescription {
             is_misaddressed: self.is_misaddressed,
             member_names: self.member_names,
             stuck_members: self.stuck_members,
+            // A backup records it, and a connection would show it anyway.
+            protection: self.protection,
             ..Self::default()
         }
     }

@@ -29,6 +29,7 @@ pub(super) fn export(monitor: &Monitor, families: &mut Families) {
 
     // A scrape must reveal no name that its client could not read anyway.
     let has_users = monitor.auth.live.now().is_enabled();
+    let protection = monitor.protection();
     let mut load = |name, help, key, consumers: &[Consumer], is_secret: bool| {
         let shown = consumers.iter().filter(|_| !is_secret);
         families.gauge(
@@ -49,6 +50,6 @@ pub(super) fn export(monitor: &Monitor, families: &mut Families) {
         "Estimated CPU usage of the key prefixes with the most load; absent with authentication.",
         "prefix",
         &rates.load.prefixes,
-        has_users || monitor.protection().needs_client_certificate,
+        has_users || protection.needs_client_certificate || protection.awaits_auth,
     );
 }

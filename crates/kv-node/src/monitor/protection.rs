@@ -20,11 +20,8 @@ const RENEWED_BY_HAND: Duration = Duration::from_hours(120 * 24);
 
 impl Monitor {
     fn with_requirements<T>(&self, decide: impl FnOnce(Requirements<'_>) -> T) -> T {
-        decide(Requirements {
-            settings: &self.local.settings.load(),
-            tls: self.tls.as_deref(),
-            cluster_requires_tls: self.auth.live.now().requires_tls(),
-        })
+        let (settings, access) = (self.local.settings.load(), self.auth.live.now());
+        decide(Requirements::new(&settings, self.tls.as_deref(), Some(&access)))
     }
 
     /// Returns the listeners that other machines can reach, and that admit them without a certificate.
@@ -56,15 +53,22 @@ impl Monitor {
     /// Returns how the node is protected, apart from its users.
     #[must_use]
     pub fn protection(&self) -> Protection {
-        let mut clients = self.listeners.iter().filter(|it| it.port == Port::Client);
-        let needs_certificate = |it: &Listener| {
-            self.with_requirements(|requirements| requirements.exposure(it.port, it.scheme))
-                .is_none()
+        let needs_certificate = |port| {
+            let mut listeners = Vec::from_iter(self.listeners.iter().filter(|it| it.port == port));
+            // An open listener on loopback beside a protected one is common, and no way in.
+            if !listeners.iter().all(|it| it.is_local()) {
+                listeners.retain(|it| !it.is_local());
+            }
+            self.tls.as_ref().is_some_and(|tls| tls.demands_certificate(port))
+                && self.with_requirements(|requirements| {
+                    listeners.iter().all(|it| requirements.exposure(port, it.scheme).is_none())
+                })
         };
         Protection {
             awaits_auth: !self.auth.live.now().is_enabled()
                 && self.listeners.iter().any(|it| self.needs_login(*it)),
-            needs_client_certificate: self.tls.is_some() && clients.all(needs_certificate),
+            needs_client_certificate: needs_certificate(Port::Client),
+            needs_peer_certificate: needs_certificate(Port::Peer),
             has_open_peer_port: self
                 .uncertified_listeners()
                 .iter()

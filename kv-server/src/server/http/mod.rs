@@ -273,7 +273,7 @@ impl HttpService {
         Some(match request.uri().path() {
             "/health" => probes::health(&self.service, query).await,
             "/version" => version(),
-            "/metrics" | "/debug/vars" => {
+            _ if is_metrics(request) => {
                 self.metrics(request, conn).await.unwrap_or_else(|response| response)
             }
             path => probes::probe(&self.service, path, query).await?,
@@ -318,6 +318,11 @@ pub(crate) fn while_starting(request: &Request<IncomingBody>, activity: String) 
         "/health" => probes::etcd_health(&Err(activity)),
         _ => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, activity + "\n"),
     })
+}
+
+/// Returns whether a request is for the metrics, in either form.
+pub(crate) fn is_metrics(request: &Request<IncomingBody>) -> bool {
+    matches!(request.uri().path(), "/metrics" | "/debug/vars")
 }
 
 fn is_probe(request: &Request<IncomingBody>) -> bool {

@@ -15,7 +15,7 @@ use crate::server::{
 /// The address of an in-process client, which is how the node itself imports.
 pub(super) const IN_PROCESS: &str = "this process";
 
-const AWAITING_AUTH: &str = "waiting for authentication to be enabled; until then, use the admin socket on its machine, \
+pub(super) const AWAITING_AUTH: &str = "waiting for authentication to be enabled; until then, use the admin socket on its machine, \
     `--endpoints unix:DATA_DIR/admin.sock`. To serve anyone instead, a node needs KV_INSECURE=true, and no `auth.required`";
 
 /// The state of the accept loops. Those for clients and probes run while the node starts, whereas peers wait in the backlog.

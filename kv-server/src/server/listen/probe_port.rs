@@ -13,7 +13,7 @@ use crate::server::{
     listen::{
         accept::Acceptor,
         brief,
-        lobby::Lobby,
+        lobby::{AWAITING_AUTH, Lobby},
         socket::{Incoming, Remote},
     },
     net::http_connection::{self, HttpOptions},
@@ -46,6 +46,11 @@ async fn serve(io: Io, mut remote: Remote, lobby: Arc<Lobby>) -> Option<()> {
             // The connection may be older than the node.
             if let Some(reason) = refusal(node, &remote) {
                 return reply(StatusCode::FORBIDDEN, TEXT, format!("{reason}\n"));
+            }
+            let is_closed =
+                || !node.service.view().settings().open_metrics && node.service.awaits_auth();
+            if http::is_metrics(&request) && !remote.arrival(Port::Client).is_local && is_closed() {
+                return http::while_starting(&request, AWAITING_AUTH.to_owned());
             }
             let conn = node.service.connect(remote.address, remote.transport);
             node.http.handle_probe(&request, &conn).await

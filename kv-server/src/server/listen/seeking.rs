@@ -138,8 +138,7 @@ async fn serve(
     mut remote: Remote,
 ) -> Result<(), ConnectionError> {
     let (mut io, first) = remote.secure(io, tls.as_deref(), Port::Peer).await?;
-    let requirements =
-        Requirements { settings: &settings, tls: tls.as_deref(), cluster_requires_tls: false };
+    let requirements = Requirements::new(&settings, tls.as_deref(), None);
     if requirements.anonymous(remote.arrival(Port::Peer)) == Anonymous::NeedsTls {
         let ours = Hello::of_client(None);
         let (theirs, _version) =

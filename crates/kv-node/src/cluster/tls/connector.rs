@@ -12,12 +12,12 @@ use std::{
 
 use futures::future::BoxFuture;
 use kv_config::listen::Scheme;
-use kv_net::{Connector, Io};
+use kv_net::{Connector, Io, tls::is_loopback};
 use kv_state::access::LiveAccess;
 use parking_lot::Mutex;
 use raft_core::NodeId;
 
-use super::{NodeTls, fallback::Fallback, is_loopback};
+use super::{NodeTls, fallback::Fallback};
 use crate::cluster::{ClusterHandle, url_address};
 
 /// A connector that uses TLS with the peers that support it.

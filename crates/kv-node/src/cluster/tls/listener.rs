@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 
 use kv_config::{listen::Scheme, operations::OperationsConfig};
 use kv_net::Port;
+use kv_state::access::Access;
 
 use super::NodeTls;
 
@@ -39,14 +40,24 @@ pub struct Arrival {
 #[derive(Clone, Copy, Debug)]
 pub struct Requirements<'a> {
     /// The node's current settings.
-    pub settings: &'a OperationsConfig,
+    settings: &'a OperationsConfig,
     /// The node's certificates, if it has any.
-    pub tls: Option<&'a NodeTls>,
+    tls: Option<&'a NodeTls>,
     /// Whether the cluster has been told to require TLS.
-    pub cluster_requires_tls: bool,
+    cluster_requires_tls: bool,
 }
 
-impl Requirements<'_> {
+impl<'a> Requirements<'a> {
+    /// Returns the requirements under `access`, which a node lacks until it has started.
+    #[must_use]
+    pub fn new(
+        settings: &'a OperationsConfig,
+        tls: Option<&'a NodeTls>,
+        access: Option<&Access>,
+    ) -> Self {
+        Self { settings, tls, cluster_requires_tls: access.is_some_and(Access::requires_tls) }
+    }
+
     /// Decides on a connection without a certificate.
     #[must_use]
     pub fn anonymous(self, arrival: Arrival) -> Anonymous {

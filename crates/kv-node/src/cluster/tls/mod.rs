@@ -10,7 +10,6 @@ mod reload;
 
 use std::{
     io,
-    net::IpAddr,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -23,7 +22,7 @@ use kv_config::{
 };
 use kv_net::{
     Connector, Io, Port,
-    tls::{Certificate, Revocations, TlsConnector, TrustedCas},
+    tls::{Certificate, Revocations, TlsConnector, TrustedCas, is_loopback},
 };
 use parking_lot::Mutex;
 use raft_core::NodeId;
@@ -232,7 +231,7 @@ impl NodeTls {
     }
 
     /// Returns whether a TLS connection to `port` needs a certificate.
-    fn demands_certificate(&self, port: Port) -> bool {
+    pub(crate) fn demands_certificate(&self, port: Port) -> bool {
         match port {
             Port::Client => {
                 let has_ca = self.config.port(port, self.policy).is_some_and(|it| it.ca.is_some());
@@ -290,13 +289,6 @@ impl NodeTls {
             secured: Arc::default(),
         })
     }
-}
-
-/// Returns whether an address is known to be on this machine without a lookup.
-#[must_use]
-pub fn is_loopback(address: &str) -> bool {
-    let host = kv_net::tls::host_of(address);
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
 }
 
 pub(crate) fn unix_now() -> u64 {
