@@ -223,15 +223,11 @@ fn top_uses_the_credentials() {
 }
 
 #[test]
-fn auth_enable_warns_unless_tls_is_required() {
+fn auth_enable_does_not_warn_of_a_peer_port_on_loopback() {
     run_on(1, async |cluster| {
         let shell = Shell::new(&cluster.endpoints());
-        let enable = format!("{AS_ALICE} auth enable");
-        shell.expect(&format!("{ADD_ALICE}; {enable}"), 0, "peer port").await;
-        shell.run(&format!("{AS_ALICE} auth disable --yes"), 0).await;
-        // A node without a certificate still accepts plain connections.
-        cluster.client().access().require_tls(true).await?;
-        assert_eq!(shell.run(&enable, 0).await, "");
+        shell.run(ADD_ALICE, 0).await;
+        assert_eq!(shell.run(&format!("{AS_ALICE} auth enable"), 0).await, "");
         Ok(())
     });
 }

@@ -21,6 +21,7 @@ mod failure;
 #[path = "../../kv-client-core/tests/fake/status.rs"]
 mod fake_status;
 mod formats;
+mod job_groups;
 mod json;
 mod login;
 mod output;
@@ -31,6 +32,7 @@ mod silence;
 mod time;
 mod value;
 mod warning;
+mod watchdog;
 
 use std::process::ExitCode;
 
@@ -44,6 +46,9 @@ use crate::output::{narrate, print_error};
 
 /// Runs the program with the process's own arguments and environment.
 pub fn main() -> ExitCode {
+    if std::env::args_os().next().is_some_and(|name| name == watchdog::NAME) {
+        return watchdog::run();
+    }
     let cli = match args::parse(std::env::args_os().collect()) {
         Ok(cli) => cli,
         Err(error) => return usage(&error),

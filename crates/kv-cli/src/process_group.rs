@@ -12,26 +12,31 @@ use std::time::Duration;
 use rustix::io::Errno;
 use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, WaitOptions, getpgrp, kill_current_process_group,
-    kill_process_group, setpgid, test_kill_process_group, waitid, waitpgid,
+    kill_process_group, setpgid, waitid, waitpgid,
 };
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Instant, sleep};
 
+use crate::job_groups::JobGroups;
 use crate::platform::adopt_orphans;
+
+/// The maximum time between SIGTERM and SIGKILL.
+pub(crate) const GRACE: Duration = Duration::from_secs(5);
 
 /// How long to wait after SIGKILL. Processes of other users cannot be killed.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often to poll whether the group is empty. The kernel only reports the exit of direct children.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A running command, with all descendants that remain in its group.
+/// A running command, with its descendants.
 pub(crate) struct ProcessGroup {
     child: Child,
     /// The id of the command and of its group.
     id: Pid,
+    groups: JobGroups,
     terminal: Option<File>,
     /// SIGCHLD: the command has exited or stopped.
     changed: unix::Signal,
@@ -56,7 +61,18 @@ impl ProcessGroup {
         let child = command.process_group(0).spawn()?;
         let id = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         let id = id.ok_or_else(|| io::Error::other("the command has no process id"))?;
-        Ok(Self { child, id, terminal: File::open("/dev/tty").ok(), changed, suspend })
+        Ok(Self {
+            child,
+            id,
+            groups: JobGroups::new(id),
+            terminal: File::open("/dev/tty").ok(),
+            changed,
+            suspend,
+        })
+    }
+
+    pub(crate) const fn id(&self) -> Pid {
+        self.id
     }
 
     /// Waits until the command exits or is suspended. Cancel safe.
@@ -149,22 +165,28 @@ impl ProcessGroup {
     }
 
     /// Sends a signal to the whole group.
-    pub(crate) fn signal(&self, signal: Signal) {
+    fn signal(&self, signal: Signal) {
         // The whole group may have just exited.
         let _sent = kill_process_group(self.id, signal).is_ok();
     }
 
-    /// Sends SIGTERM to the group, and SIGKILL to any process that remains at `until`.
+    /// Passes on a request to stop.
+    pub(crate) fn forward(&mut self, signal: Signal) {
+        self.groups.extend();
+        self.groups.signal(signal);
+    }
+
+    /// Sends SIGTERM to the command and its descendants, and SIGKILL to any process that remains at `until`.
     pub(crate) async fn end(&mut self, until: Instant) -> io::Result<()> {
-        self.signal(Signal::TERM);
+        self.forward(Signal::TERM);
         // A stopped process handles SIGTERM only after SIGCONT.
-        self.signal(Signal::CONT);
+        self.groups.signal(Signal::CONT);
         while !self.is_gone()? {
             if Instant::now() >= until + KILL_TIMEOUT {
                 break;
             }
             if Instant::now() >= until {
-                self.signal(Signal::KILL);
+                self.forward(Signal::KILL);
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -176,9 +198,11 @@ impl ProcessGroup {
             self.take_terminal();
             self.child.try_wait()?;
             // Reap its orphans too.
-            while let Ok(Some(_ended)) = waitpgid(self.id, WaitOptions::NOHANG) {}
+            for group in self.groups.ids() {
+                while let Ok(Some(_ended)) = waitpgid(*group, WaitOptions::NOHANG) {}
+            }
         }
-        Ok(test_kill_process_group(self.id) == Err(Errno::SRCH))
+        Ok(self.groups.are_gone())
     }
 }
 
@@ -189,6 +213,8 @@ fn interrupted(ended: ExitStatus) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use rustix::process::test_kill_process_group;
+
     use super::*;
 
     /// Starts a shell script, and waits for its first output, which shows that its children are running.

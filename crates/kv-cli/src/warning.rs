@@ -37,25 +37,21 @@ pub(crate) enum Warning {
     TerminatingObject,
     /// Inherited credentials do not work on the admin socket.
     SocketWithoutLogin,
+    /// An option or a variable takes precedence over a stored login.
+    OverriddenLogin,
     /// A problem with the TLS files that does not prevent the connection.
     TlsFiles,
-    /// `logout` cannot reach the cluster.
-    LoginNotEnded,
-    /// Authentication is enabled while TLS is optional.
+    /// Authentication is enabled on insecure nodes, whose peers need no certificate.
     OpenPeerPort,
     /// A node or a kind of lock is missing from a report.
     IncompleteReport,
-    /// A name is in use as a native lock and as an etcd lock.
-    TwoKindsOfLock,
     /// A takeover cannot stop the missing nodes.
     UnfencedSite,
     /// The writes of a superseded site are listed in part, or are about to be discarded.
     LostWrites,
-    /// A member is in neither list of `members shrink`.
-    UnlistedMember,
     /// An upgrade leaves large values in place.
     NearQuota,
-    /// Protected keys go into a cluster without authentication.
+    /// Keys go into a cluster without authentication, and may have been protected.
     OpenCluster,
     /// Users, revocations, limits or the need for TLS differ after a restore or an import.
     AccessNotRestored,
@@ -69,8 +65,6 @@ pub(crate) enum Warning {
     NoWatchdog,
     /// A backup has a gap, or its engine works around a failure.
     Backup,
-    /// A revocation does not cover the peer ports, or what a CA has signed.
-    CertificateStillAccepted,
     /// A node certificate names no address.
     CertificateWithoutAddress,
 }
@@ -107,23 +101,20 @@ mod tests {
             IncompleteHistory: "They were compacted or never recorded. What remains is correct.",
             TerminatingObject: "That is the state at the chosen time, and a live cluster always has such objects.",
             SocketWithoutLogin: "The socket is the way in when a password is lost, and its permissions authenticate the caller.",
+            OverriddenLogin: "A script must act as its own user, whoever has logged in from the same home directory.",
             TlsFiles: "The files belong to the caller, and the connection is still verified.",
-            LoginNotEnded: "Only the cluster can end a login.",
-            OpenPeerPort: "Nodes authenticate their peers only through TLS.",
+            OpenPeerPort: "The operator has opened that port, with `insecure` or with etcd's flags.",
             IncompleteReport: "The rest is needed most while a node is down.",
-            TwoKindsOfLock: "etcd's clients cannot see native locks.",
             UnfencedSite: "They cannot be reached, which is why it is needed.",
             LostWrites: "Compacted or unreachable writes cannot be listed, and discarding needs confirmation.",
-            UnlistedMember: "It is left as it is.",
             NearQuota: "Moving them could exceed the quota, and they stay readable.",
-            OpenCluster: "The destination belongs to the caller.",
+            OpenCluster: "The caller has passed --skip-users, or the snapshot does not say that they were.",
             AccessNotRestored: "The source lacks them, or the destination has its own or cannot hold them.",
             OldFeatureLevel: "Only finishing the upgrade raises it.",
             ClockSkew: "The time of their majority is used.",
             EtcdSource: "The copy is faithful to it.",
             NoWatchdog: "The fence stops writes, loses none, and can be lifted by hand.",
             Backup: "The failure has happened, and stopping would leave later changes without a backup.",
-            CertificateStillAccepted: "Those are verified against the CA alone, which only a rotation replaces.",
             CertificateWithoutAddress: "Nodes and `kvctl` need none, and other clients refuse it.",
         };
         assert!(reasons.iter().all(|reason| reason.ends_with('.')));

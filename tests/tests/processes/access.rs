@@ -216,7 +216,7 @@ async fn certificates_passwords_and_cookies_authenticate() {
     let (status, text) = curl(&[&url("/metrics")], &ca);
     assert_eq!(
         (&*status, &*text),
-        ("401", "anonymous may not operate the cluster: log in: kvctl login\n")
+        ("401", "anonymous may not read the metrics: log in: kvctl login\n")
     );
     let (status, text) = curl(&["-u", "alice:alice's", &url("/metrics")], &ca);
     assert!(status == "200" && text.contains("kv_logins_total{result=\"ok\"}"), "{status} {text}");

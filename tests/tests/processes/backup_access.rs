@@ -78,8 +78,9 @@ async fn a_restore_keeps_later_revocations_and_lists_what_it_brings_back() {
     }
     cluster.stop(node(1));
     let (server, data) = (cluster.programs().node.display(), cluster.directory(node(1)).display());
-    let said = shell(&cluster, &format!("{server} migrate back --data-dir {data}"), 0);
-    assert_contains(&said, "etcd will accept the revoked certificates of alice again");
+    let back = format!("{server} migrate back --data-dir {data}");
+    assert_contains(&shell(&cluster, &back, 1), "would accept the revoked certificates of alice");
+    shell(&cluster, &format!("{back} --drop-revocations"), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -87,7 +88,10 @@ async fn logout_ends_a_copy_of_the_token() {
     let cluster = protected().await;
     let script = r#"export XDG_CONFIG_HOME=$PWD/own; echo "alice's" | kvctl login alice; cp -a own copy
         XDG_CONFIG_HOME=$PWD/copy kvctl get build/1 > /dev/null; kvctl logout; kvctl logout"#;
-    assert_eq!(shell(&cluster, script, 0), "logged in as alice\n");
+    assert_eq!(
+        shell(&cluster, script, 0),
+        "logged in as alice\nthere is no login for this cluster\n"
+    );
     assert_contains(
         &shell(&cluster, "XDG_CONFIG_HOME=$PWD/copy kvctl get build/1", 4),
         "the login has ended",

@@ -12,7 +12,16 @@ fn run(scenario: &str) {
     require::program("ip", "iproute2");
     let (directory, programs) = (tempfile::tempdir().unwrap(), programs!());
     let mut script = Command::new("timeout");
-    script.args(["120", "unshare", "--net", "bash", "-c", include_str!("closed.sh"), "bash", scenario]);
+    script.args([
+        "120",
+        "unshare",
+        "--net",
+        "bash",
+        "-c",
+        include_str!("closed.sh"),
+        "bash",
+        scenario,
+    ]);
     script.env("SERVER", &programs.node).env("KVCTL", &programs.kvctl).current_dir(&directory);
     let output = script.output().unwrap();
     assert!(output.status.success(), "{}", words(&output));
@@ -34,8 +43,12 @@ scenarios!(
     required_certificates_replace_logins,
     required_tls_outlasts_the_certificate,
     reload_closes_an_open_cluster,
+    reload_ends_clients_without_a_certificate,
+    commands_name_a_node_that_stays_open,
+    reload_during_the_start_takes_effect,
     reload_cannot_shut_out_all_peers,
     reload_ends_plaintext_logins,
     restore_refuses_to_leave_keys_open,
+    login_outlasts_a_change_of_the_ca_file,
     cut_over_refuses_a_cluster_that_would_serve_nobody,
 );

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The scenarios of closed.rs. Each runs in a network namespace, where a node takes 10.0.0.N for another machine.
 set -euo pipefail
-trap 'jobs -p | xargs -r kill -9; tail -n 20 log-* >&2' EXIT
+trap 'jobs -p | xargs -r kill -9 || true; tail -n 20 log-* >&2' EXIT
 export XDG_CONFIG_HOME=$PWD/config ETCDCTL_API=3
 ip link set lo up
 for n in 1 2 3; do ip address add "10.0.0.$n/32" dev lo; done
@@ -20,7 +20,10 @@ prints() { [[ $("${@:2}" 2>&1) == *"$1"* ]]; }
 lacks() { ! prints "$@"; }
 has_ended() { ! kill -0 "$1"; }
 
-kv() { "$KVCTL" --timeout 30s "$@"; }
+kv() {
+    [[ $* = *--timeout* ]] || set -- --timeout 30s "$@"
+    "$KVCTL" "$@"
+}
 admin() { kv --yes --endpoints "unix:data-${AT:-1}/admin.sock" "$@"; }
 remote() { kv --endpoints 10.0.0.1:3331 --tls-ca certs/ca.pem "$@"; }
 http() { curl -s -m 30 --noproxy '*' --cacert certs/ca.pem "$@"; }
@@ -50,7 +53,7 @@ stop() { kill "${pid[$1]}"; wait "${pid[$1]}"; }
 reload() { configure "$@"; kill -HUP "${pid[$1]}"; }
 # joins: node 2, which has no certificate, tries to join. Returns once node 1 has refused or admitted it.
 joins() {
-    start 2 'insecure = true'
+    LISTEN=10.0.0.2:3333 start 2 'insecure = true'
     until grep -q 'connection refused or closed.*peer' log-1; do
         if AT=2 admin --timeout 100ms get a --stale > /dev/null 2>&1; then return 0; fi
     done
@@ -71,7 +74,10 @@ open_peer_port_needs_the_setting() {
 }
 
 clients_wait_for_authentication() {
-    LISTEN=0.0.0.0:3331 ready 1 "$TLS"
+    LISTEN=0.0.0.0:3331 ready 1 "${TLS}[http]
+listen = '10.0.0.1:3332'"
+    says 0 'waiting for authentication' http http://10.0.0.1:3332/metrics
+    says 0 ok http http://10.0.0.1:3332/livez
     says 3 KV_INSECURE=true remote --timeout 1s get a
     says 3 KV_INSECURE=true remote --timeout 1s "${CERTIFICATE[@]}" get a
     says 0 'waiting for authentication' range https://10.0.0.1:3331
@@ -127,6 +133,47 @@ $TLS"
     AT=2 says 0 secret admin get a --stale
 }
 
+reload_ends_clients_without_a_certificate() {
+    ready 1 "insecure = true
+$TLS"
+    mkfifo requests
+    remote pipe < requests > responses 2>&1 &
+    exec 7> requests
+    echo '{"op":"put","key":"before","value":"1"}' >&7
+    eventually admin get before
+    watch_json https://10.0.0.1:3331
+    reload 1 "insecure = true
+${TLS}client-cert = true"
+    eventually has_ended $!
+    eventually lacks 10.0.0.1 admin clients
+    says 0 secret remote "${CERTIFICATE[@]}" get a
+}
+
+commands_name_a_node_that_stays_open() {
+    export PEERS=n1=http://10.0.0.1:4331,n2=http://10.0.0.2:4331,n3=http://10.0.0.3:4331
+    for n in 1 2 3; do start $n "insecure = true
+$TLS"; done
+    eventually admin status --wait 60s
+    admin user add alice < password
+    admin user grant alice root
+    ip rule add priority 10 to 10.0.0.3 dport 4331 blackhole
+    ip rule add priority 20 lookup local
+    ip rule delete priority 0
+    says 6 'accept plaintext until they have caught up: 3' remote --yes --discover tls require
+    says 6 'serve anyone until they have caught up: 3' remote "${CERTIFICATE[@]}" auth enable
+}
+
+reload_during_the_start_takes_effect() {
+    export PEERS=n1=http://10.0.0.1:4331,n2=http://10.0.0.2:4331
+    start 1 "insecure = true
+$TLS"
+    eventually prints ok http http://10.0.0.1:3331/livez
+    reload 1 "$TLS"
+    eventually grep 'reloaded the configuration' log-1
+    ready 2 "$TLS"
+    eventually prints 'waiting for authentication' range https://10.0.0.1:3331
+}
+
 reload_cannot_shut_out_all_peers() {
     ready 1 'insecure = true'
     reload 1 ''
@@ -136,7 +183,7 @@ reload_cannot_shut_out_all_peers() {
 
 reload_ends_plaintext_logins() {
     ready 1 $'insecure = true\n[auth]\nallow-plaintext = true'
-    protect
+    says 0 'anyone who can reach a peer port' protect
     watch_json http://10.0.0.1:3331 --user alice:correct-horse
     local watch=$!
     # Any other change leaves it alone.
@@ -149,19 +196,42 @@ reload_ends_plaintext_logins() {
 }
 
 restore_refuses_to_leave_keys_open() {
-    ready 1 "$TLS"
+    ready 1 "${TLS}client-cert = true"
+    admin snapshot save certificates.zst > /dev/null 2>&1
     protect
-    admin snapshot save optional.zst > /dev/null 2>&1
-    admin tls require
-    admin snapshot save required.zst > /dev/null 2>&1
+    admin snapshot save closed.zst > /dev/null 2>&1
+    stop 1
+    ready 1 'insecure = true'
+    admin snapshot save open.zst > /dev/null 2>&1
     stop 1
     rm -r data-1
+    LISTEN=10.0.0.1:3331 start 1 "insecure = true
+${TLS}required = true"
+    eventually admin range --count
+    says 4 'serves anyone' admin snapshot restore certificates.zst
+    says 4 'serves anyone' admin snapshot restore certificates.zst --key a
+    says 4 'required authentication' admin snapshot restore closed.zst --key a
+    stop 1
     start 1 'insecure = true'
-    eventually prints 'level 7' admin upgrade
-    says 4 'any machine can join' admin snapshot restore required.zst
-    says 4 'admin.sock' kv --endpoints 10.0.0.1:3331 snapshot restore optional.zst
+    eventually admin range --count
+    says 4 'any machine can join' admin snapshot restore closed.zst
+    says 4 admin.sock kv --endpoints 10.0.0.1:3331 snapshot restore open.zst
     [ "$(admin user list 2> /dev/null | cut -f 1)" = anonymous ] || fail 'a refused restore has added a user'
-    says 0 'restored: 1 key' admin snapshot restore optional.zst -o table
+    says 0 'restored: 1 key' admin snapshot restore open.zst -o table
+}
+
+login_outlasts_a_change_of_the_ca_file() {
+    ready 1 "$TLS"
+    protect
+    remote login alice < password
+    kv tls user bob > /dev/null
+    kv tls init --dir other --host 10.0.0.1 > /dev/null 2>&1
+    cat other/ca.pem >> certs/ca.pem
+    says 0 secret remote get a
+    says 2 'another CA' kv --endpoints 127.0.0.1:3331 logout
+    says 4 'acting as bob of --tls-cert' remote --tls-cert certs/user-bob.pem --tls-key certs/user-bob.key get a
+    remote logout
+    says 4 'may not read' remote get a
 }
 
 cut_over_refuses_a_cluster_that_would_serve_nobody() {

@@ -72,8 +72,7 @@ async fn users_survive_a_round_trip_through_etcd() {
     let migrate = format!(
         "kvctl import --from-etcd {address} --etcd-user root --etcd-password-file <(echo from-hash)"
     );
-    assert_contains(&shell(&cluster, &migrate, 0), "until `kvctl auth enable`");
-    shell(&cluster, "admin auth enable", 0);
+    assert_contains(&shell(&cluster, &migrate, 0), "authentication is enabled");
     assert_protected(&cluster).await;
     let ci = client_as(&cluster, "ci", "set-in-etcd").await;
     ci.put("build/2", "x").await.unwrap();

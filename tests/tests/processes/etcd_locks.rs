@@ -12,7 +12,7 @@ use tests::{
 
 use crate::{
     access::client_as,
-    backup::{assert_contains, shell},
+    backup::{assert_contains, protected, shell},
 };
 
 /// Starts `etcdctl lock nightly`, and waits until it is number `position` in the queue.
@@ -66,30 +66,75 @@ async fn etcd_lock_is_fair_and_fenced_across_clients() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcdctl"]
-async fn name_in_use_by_the_other_kind_is_reported() {
+async fn native_and_etcd_locks_of_one_name_have_one_holder() {
     require::program("etcdctl", "etcd-client");
     let cluster = Cluster::started(programs!(), 1).await;
     let kv = cluster.client().await;
-    kv.put("nightly/data", "no lock").await.unwrap();
-    assert_eq!(
-        shell(
-            &cluster,
-            "kvctl lock nightly -- true; kvctl del nightly/data >/dev/null; kvctl locks",
-            0
-        ),
-        ""
+    let etcdctl = etcdctl_lock(&cluster, &kv, 1, "").await;
+    assert!(kv.lock("nightly").try_acquire().await.unwrap().is_none());
+    assert_contains(&shell(&cluster, "kvctl lock nightly --wait 10ms -- true", 1), "waiting for");
+    assert_contains(&shell(&cluster, "kvctl locks break nightly --yes", 1), "pass --etcd");
+    let native = tokio::spawn(kv.lock("nightly").visible_to_etcd().acquire());
+    queued(&kv, 2).await;
+    let ran = cluster.root().join("ran");
+    let last = etcdctl_lock(&cluster, &kv, 3, &format!("touch {}", ran.display())).await;
+    assert_eq!(shell(&cluster, "kvctl locks | cut -f 2", 0), "held\nwaiting\nwaiting\n");
+    etcdctl.terminate();
+    let native = native.await.unwrap().unwrap();
+    shell(&cluster, "kvctl lock --etcd nightly --wait 10ms -- true", 1);
+    assert!(!ran.exists(), "etcdctl waits for the native holder");
+    native.release().await.unwrap();
+    assert!(last.wait().success() && ran.exists());
+    let waits = format!(
+        "kvctl lock nightly -- timeout 1 etcdctl --endpoints {} lock nightly true",
+        cluster.endpoint(node(1))
     );
+    shell(&cluster, &waits, 124);
+    assert!(!cluster.log(node(1)).contains("cannot see"), "every holder was visible");
+}
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcdctl"]
+async fn holder_that_etcd_cannot_see_is_logged() {
+    require::program("etcdctl", "etcd-client");
+    let cluster = Cluster::started(programs!(), 1).await;
+    let kv = cluster.client().await;
     let _native = kv.lock("nightly").acquire().await.unwrap();
-    let warning = shell(&cluster, "kvctl lock --etcd nightly -- true", 0);
-    assert_contains(&warning, "warning: nightly is also in use as a native lock");
-    wait_for("the node's warning", || {
-        cluster.log(node(1)).contains("do not exclude each other").then_some(())
-    });
+    shell(&cluster, "kvctl lock --etcd nightly --wait 10ms -- true", 1);
     let _etcd = etcdctl_lock(&cluster, &kv, 1, "").await;
-    assert_contains(&shell(&cluster, "kvctl locks", 0), "do not exclude each other");
-    let script = "kvctl locks break nightly --yes; kvctl lock nightly -- true";
-    assert_contains(&shell(&cluster, script, 0), "warning: nightly is also in use as an etcd lock");
+    wait_for("the node's warning", || cluster.log(node(1)).contains("cannot see").then_some(()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn user_of_only_native_locks_waits_for_etcd_and_is_never_denied() {
+    let cluster = protected().await;
+    let grants = "admin role allow builds read __lock/n/; admin role allow builds write __lock/n/";
+    shell(&cluster, &format!(r#"{grants}; echo "ci's" > ci"#), 0);
+    let root = client_as(&cluster, "alice", "alice's").await;
+    let held = root.etcd_lock("n").value("confidential").acquire().await.unwrap();
+    let lock = "kvctl --user ci --password-file ci lock n";
+    assert_contains(
+        &shell(&cluster, &format!("{lock} --wait 10ms -- true"), 1),
+        "an unnamed client",
+    );
+    let script = format!(
+        "{lock} -- true 2> log & until [ -s log ]; do sleep 0.02; done; admin locks break --etcd n; wait $!"
+    );
+    shell(&cluster, &script, 0);
+    held.lost().await;
+    assert!(!shell(&cluster, "admin doctor", 0).contains("may not"), "no request was denied");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lock_adds_no_key_to_a_prefix_with_data() {
+    let cluster = Cluster::started(programs!(), 1).await;
+    let count = |options| {
+        shell(&cluster, &format!(r#"kvctl lock shop {options} -- "$KVCTL" range shop/ --count"#), 0)
+    };
+    assert_eq!([count(""), count("--native")], ["1\n", "0\n"]);
+    cluster.client().await.put("shop/limit", "100").await.unwrap();
+    assert_eq!(count(""), "1\n");
+    shell(&cluster, "admin limit set --prefix shop/ --keys 1; kvctl lock shop/cleanup -- true", 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -291,6 +291,26 @@ async fn expiring_intermediate_raises_the_alarm() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl and openssl"]
+async fn expiring_client_certificate_raises_an_alarm_until_it_is_renewed() {
+    let mut setup = Setup::new(1).await;
+    setup.pki.issue_for("-startdate 200101000000Z -days 3", "alice", "ca", CLIENT);
+    setup.start(OWN);
+    setup.admin("put key value").unwrap();
+    setup.read_as("alice").unwrap();
+    setup.wait_for_doctor("the certificate of the client alice at 127.0.0.1 expires in");
+    let status = setup.admin("tls status").unwrap();
+    assert!(
+        status.lines().any(|it| it.contains("alice") && it.contains("valid until")),
+        "{status}"
+    );
+    assert!(setup.curl("/metrics", "").contains("\nkv_tls_client_expiry_timestamp_seconds "));
+    setup.pki.issue("alice", "ca", CLIENT);
+    setup.read_as("alice").unwrap();
+    wait_for("the end of the alarm", || setup.admin("doctor").ok());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl and openssl"]
 async fn etcd_flags_demand_certificates_as_etcd_does() {
     let setup = Setup::new(1).await;
     let (client, peer) = (setup.cluster.endpoint(node(1)), setup.cluster.peer_address(node(1)));

@@ -130,6 +130,18 @@ async fn service_notifies_and_reloads_its_config() {
     service.signal(Signal::HUP);
     logged("raft.election takes effect only after a restart").await;
     kv.put("city/Utrecht", "2").await.unwrap();
+    let alarm_is = async |is_raised: bool| {
+        let check = async || {
+            let status = kv.cluster().status().await.map_err(|error| error.to_string())?;
+            let alarms = status.nodes[0].status.clone()?.alarms.concat();
+            if alarms.contains("raft.election") == is_raised { Ok(()) } else { Err(alarms) }
+        };
+        wait_until(WAIT_LIMIT, check).await.unwrap();
+    };
+    alarm_is(true).await;
+    write("");
+    service.signal(Signal::HUP);
+    alarm_is(false).await;
 
     service.signal(Signal::TERM);
     service.await_notification("STOPPING=1");

@@ -178,7 +178,7 @@ async fn shrink_needs_healthy_survivors_and_can_be_repeated() {
         "kv-8 would remain, but is not a member",
     );
 
-    let mistyped = admin(&cluster, "members shrink --from kv5 --to kv-1,kv-2,kv-3,kv-4", 0);
+    let mistyped = admin(&cluster, "members shrink --from kv5 --to kv-1,kv-2,kv-3,kv-4", 4);
     assert_contains(&mistyped, "kv-5 is in neither list");
 
     cluster.kill(N5);

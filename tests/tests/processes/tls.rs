@@ -171,7 +171,7 @@ async fn tls_require_and_optional_apply_to_all_nodes() {
     });
     refused.await.unwrap();
     assert!(kvctl(&["get", "key"]).status.success());
-    assert!(kvctl(&["tls", "optional"]).status.success());
+    assert!(kvctl(&["tls", "optional", "--yes"]).status.success());
     let back = cluster.client().await.get("key").await.unwrap().unwrap();
     assert_eq!(back.value, "value");
 }

@@ -76,9 +76,12 @@ pub(crate) struct Lock {
     /// Break a lock, as `kvctl locks break` does.
     #[arg(long = "break", value_name = "NAME", conflicts_with = "name", value_parser = not_empty())]
     pub(crate) broken: Option<OsString>,
-    /// Take the lock that `etcdctl lock` and etcd's libraries take, instead of the native one.
+    /// Write only the key under NAME/, as `etcdctl lock` and etcd's libraries do, and none under __lock/.
     #[arg(long, conflicts_with = "list")]
     pub(crate) etcd: bool,
+    /// Write only the key under __lock/, so that etcd's clients do not wait for this lock.
+    #[arg(long, conflicts_with_all = ["list", "etcd"])]
+    pub(crate) native: bool,
     /// How long the lock stays held after its holder disappears.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
     pub(crate) ttl: Duration,

@@ -89,7 +89,7 @@ kvctl lease list
 # Run a script on one machine at a time
 kvctl lock nightly -- ./report.sh
 
-# Share the lock with etcd's clients, and give up after a minute
+# Lock with permissions only on nightly/, and give up after a minute
 kvctl lock --etcd nightly --wait 1m -- ./report.sh
 
 [locks]
@@ -371,7 +371,7 @@ kvctl user grant admin root
 kvctl --user admin auth enable
 
 [auth disable]
-# Give every client full access again
+# Stop checking logins; a node that is not insecure then refuses other machines
 kvctl auth disable
 
 [auth rotate-key]

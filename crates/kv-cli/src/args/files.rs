@@ -182,7 +182,7 @@ pub(crate) struct FromEtcd {
     /// File written by `etcdctl snapshot save`; '-' for standard input.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "from_etcd"])]
     pub(crate) from_etcd_snapshot: Option<PathBuf>,
-    /// Do not import users, roles or the auth state.
+    /// Do not import users, roles or the auth state, even if that leaves protected keys open.
     #[arg(long, conflicts_with = "file")]
     pub(crate) skip_users: bool,
     /// Keep copying changes until etcd has been idle for --idle; then compare both stores.
@@ -305,8 +305,8 @@ pub(crate) struct RestoreOptions {
     /// Also restore keys that had a lease, without the lease: they never expire.
     #[arg(long, requires = "selection")]
     pub(crate) permanent: bool,
-    /// Do not restore users, roles or the auth state.
-    #[arg(long, conflicts_with = "selection")]
+    /// Do not restore users, roles or the auth state, even if that leaves protected keys open.
+    #[arg(long)]
     pub(crate) skip_users: bool,
     /// Maximum number of revisions that the old cluster can have written after the snapshot.
     ///

@@ -44,6 +44,9 @@ pub(crate) struct Global {
         hide_env_values = true
     )]
     pub(crate) tls_cert: Option<PathBuf>,
+    /// True if `--tls-cert` was on the command line.
+    #[arg(skip)]
+    pub(crate) has_explicit_certificate: bool,
     /// Private key of that certificate.
     #[arg(long, global = true, env = "KVCTL_TLS_KEY", value_name = "FILE", hide_env_values = true)]
     pub(crate) tls_key: Option<PathBuf>,
@@ -95,6 +98,13 @@ pub(crate) struct Global {
     /// changes.
     #[arg(long, global = true)]
     pub(crate) discover: bool,
+}
+
+impl Global {
+    /// Returns whether all endpoints are Unix sockets.
+    pub(crate) fn has_only_sockets(&self) -> bool {
+        self.endpoints.iter().all(|it| it.starts_with(kv_net::UNIX_ADDRESS))
+    }
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]

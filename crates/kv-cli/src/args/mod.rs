@@ -258,7 +258,7 @@ pub(crate) enum Command {
         /// User name.
         name: Option<String>,
     },
-    /// End the stored login on all nodes, and discard it.
+    /// End the stored login on all nodes, and discard it. Fails if the cluster cannot be reached.
     Logout,
     /// Manage users.
     #[command(subcommand)]
@@ -345,11 +345,14 @@ fn parse_native(arguments: &[OsString]) -> Result<Cli, clap::Error> {
     etcdctl::refuse_ambiguous_leases(&matches)?;
     let has_default_timeout = matches.value_source("timeout") == Some(ValueSource::DefaultValue);
     let has_explicit_user = matches.value_source("user") == Some(ValueSource::CommandLine);
+    let has_explicit_certificate =
+        matches.value_source("tls_cert") == Some(ValueSource::CommandLine);
     let warnings = [ignored::warnings(&matches), etcdctl::warnings(&matches)].concat();
     let mut cli =
         Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command()))?;
     cli.global.has_default_timeout = has_default_timeout;
     cli.global.has_explicit_user = has_explicit_user;
+    cli.global.has_explicit_certificate = has_explicit_certificate;
     cli.warnings = warnings;
     Ok(cli)
 }

@@ -74,7 +74,7 @@ pub(crate) enum Tls {
     /// Fails while a node has no certificate or has a plaintext connection to a peer. If clients have connected
     /// without TLS in the last hour, lists them and asks for confirmation.
     Require,
-    /// Let all nodes accept plaintext connections again.
+    /// Undo `tls require`. Asks for confirmation.
     Optional,
 }
 

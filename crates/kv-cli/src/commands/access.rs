@@ -1,4 +1,4 @@
-//! `login`, `user`, `role` and `auth`: authentication and permissions.
+//! `user`, `role` and `auth`: authentication and permissions.
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
@@ -7,11 +7,12 @@ use std::os::unix::ffi::OsStringExt as _;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
-use kv_client_core::{Access, Credentials, ErrorKind, all, only};
+use kv_client_core::{Access, Credentials, all, only};
 use kv_jsonl::Object;
 use kv_types::{AccessReport, KeyRange, Permission, ROOT, Secret, UserReport, show_name};
 
-use super::{builder, client, connect, connector, tls::nodes_require_tls};
+use super::protection::{confirm_on_all_nodes, has_open_peer_port, warn_of_open_peer_port};
+use super::{builder, client, connect, reported};
 use crate::args::{
     Auth, Format, Global, NewSecret, PermissionArgs, PermissionKind, Prefix, Role, RolePermission,
     User,
@@ -21,10 +22,7 @@ use crate::failure::Failure;
 use crate::login;
 use crate::output::{Output, narrate};
 use crate::warning::Warning;
-
-/// Without mandatory TLS, nodes do not authenticate their peers. Those before release 0.7.0 do not report `tls.required`.
-pub(super) const OPEN_PEER_PORT_WARNING: &str = "anyone who can reach a peer port can bypass authentication until \
-    TLS is required: run `kvctl tls require`, unless all nodes set `tls.required`";
+use kv_types::reported_settings::INSECURE;
 
 /// Accepts etcdctl's `--user NAME:PASSWORD`, unless a password was given in another way.
 ///
@@ -43,50 +41,6 @@ pub(super) async fn split_user(global: &mut Global) {
         }
     }
     (global.user, global.password) = (Some(name.to_owned()), Some(password.to_owned()));
-}
-
-/// Logs in and stores the token, which expires after an hour without use.
-pub(crate) async fn log_in(global: &Global, user: Option<String>) -> Result<(), Failure> {
-    let Some(user) = user.or_else(|| global.user.clone()) else {
-        return Err(Failure::usage("no user name was given", "kvctl login NAME"));
-    };
-    let credentials = login::password_of(global, &user)?;
-    let kv = builder(global).credentials(credentials.clone()).connect().await;
-    drop(kv.map_err(Failure::Read)?);
-    match credentials.latest_token() {
-        Some(token) => {
-            login::remember(global, Some(token))?;
-            narrate(&format!("logged in as {}", show_name(&user)));
-        }
-        None => narrate("the password is correct; no login is required until `kvctl auth enable`"),
-    }
-    Ok(())
-}
-
-/// Discards the stored token, and ends it, so that a copy is of no use either.
-pub(crate) async fn log_out(global: &Global) -> Result<(), Failure> {
-    let Some(token) = login::stored(global)? else { return Ok(()) };
-    login::remember(global, None)?;
-    let Some(id) = login::token_id(&token) else { return Ok(()) };
-    let ended = async {
-        let mut builder = builder(global).credentials(Credentials::token(token));
-        if let Some(connector) = connector(global)? {
-            builder = builder.connector(connector);
-        }
-        let kv = builder.connect_lazily().map_err(Failure::Write)?;
-        kv.access().end_token(id).await.map_err(Failure::Write)
-    };
-    // A token that is denied has ended already.
-    let is_valid =
-        |it: &Failure| !matches!(it, Failure::Write(error) if error.kind() == ErrorKind::Denied);
-    if let Some(report) = ended.await.err().filter(is_valid).and_then(|it| it.report()) {
-        Warning::LoginNotEnded.print(format!(
-            "the login is discarded, but could not be ended: {}\n\
-             hint: unless it has expired, a copy of it works until `kvctl user sign-out NAME`",
-            report.error
-        ));
-    }
-    Ok(())
 }
 
 /// Returns a user's new secret and, if it was generated, the key to print once.
@@ -308,7 +262,10 @@ fn permission(args: PermissionArgs) -> Result<Permission, Failure> {
 fn list_roles(mut output: Output, report: &AccessReport) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for (name, permissions) in report.all_roles() {
-        let texts: Vec<String> = permissions.iter().map(ToString::to_string).collect();
+        let mut texts: Vec<String> = permissions.iter().map(ToString::to_string).collect();
+        if name == kv_types::METRICS && texts.is_empty() {
+            texts.push("read the metrics".to_owned());
+        }
         let shown = show_name(name);
         match output.format() {
             Format::Json => {
@@ -340,7 +297,7 @@ pub(crate) async fn auth(global: &Global, args: Auth) -> Result<(), Failure> {
             if !global.yes {
                 ask::ensure_interactive("disable authentication")?;
                 ask::confirm(
-                    "Disable authentication? Any client that can reach a node gets full access.",
+                    "Disable authentication? Each node then refuses other machines, or gives them full access if it is insecure.",
                     "nothing was changed",
                 )
                 .await?;
@@ -369,12 +326,11 @@ pub(crate) async fn auth(global: &Global, args: Auth) -> Result<(), Failure> {
 
 /// Enables authentication. The caller must be able to log in as root, or the command would lock it out.
 async fn enable(global: &Global, mut access: Access) -> Result<(), Failure> {
-    let is_local = global.endpoints.iter().all(|it| it.starts_with(kv_net::UNIX_ADDRESS));
     let report = access.report().await.map_err(Failure::Read)?;
     let roots = || report.users.iter().filter(|user| user.roles.iter().any(|it| it == ROOT));
     let own = global.credentials.as_ref().and_then(Credentials::user);
     let is_root = roots().any(|user| Some(&user.name) == own.as_ref());
-    if !is_root && !is_local && global.tls_cert.is_none() {
+    if !is_root && !global.has_only_sockets() && global.tls_cert.is_none() {
         // Nodes issue no tokens yet, so an earlier `kvctl login` has left nothing to use here.
         let candidates: Vec<_> = roots().filter(|user| user.has_secret).collect();
         let ([root], None, true) = (&*candidates, own, io::stdin().is_terminal()) else {
@@ -384,11 +340,17 @@ async fn enable(global: &Global, mut access: Access) -> Result<(), Failure> {
         let builder = builder(global).credentials(login::password_of(global, &root.name)?);
         access = connect(builder).map_err(Failure::Read)?.access();
     }
-    // Afterwards, this client may not be permitted to see that.
-    let requires_tls = report.requires_tls || nodes_require_tls(&client(global)?).await;
+    // Afterwards, this client may not be permitted to see the details.
+    let kv = builder(global).discover(true).connect_lazily().map_err(Failure::Read)?;
+    let before = kv.cluster().report().await;
     access.enable().await.map_err(Failure::Write)?;
-    if !requires_tls {
-        Warning::OpenPeerPort.print(OPEN_PEER_PORT_WARNING);
+    if has_open_peer_port(&before) {
+        warn_of_open_peer_port();
+    }
+    // A node that is closed serves no other machine until it has learned of this.
+    if before.nodes.iter().any(|node| reported(node, INSECURE) == Some("true")) {
+        confirm_on_all_nodes(&kv, "authentication is enabled, but these nodes serve anyone")
+            .await?;
     }
     Ok(())
 }

@@ -6,10 +6,11 @@
 //! ```
 //!
 //! Both deadlines use the local clock, so an unresponsive node cannot delay them. A broken lock is noticed immediately,
-//! and the command then has [`GRACE`] to exit.
+//! and the command then has [`GRACE`] to exit. A [`Watchdog`] enforces the second deadline if this process cannot.
 
 use std::ffi::OsStr;
 use std::os::unix::process::ExitStatusExt as _;
+use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -21,16 +22,14 @@ use serde_json::Value;
 use tokio::process::Command;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::{client, locks};
 use crate::args::{Format, Global, Lock, Locks};
 use crate::failure::Failure;
 use crate::output::{Output, escape, narrate};
-use crate::process_group::{Change, ProcessGroup};
-
-/// The maximum time between SIGTERM and SIGKILL.
-const GRACE: Duration = Duration::from_secs(5);
+use crate::process_group::{Change, GRACE, ProcessGroup};
+use crate::watchdog::Watchdog;
 
 pub(crate) async fn lock(global: &Global, args: Lock) -> Result<(), Failure> {
     if args.list {
@@ -44,8 +43,11 @@ pub(crate) async fn lock(global: &Global, args: Lock) -> Result<(), Failure> {
     };
     let mut output = Output::new(global.output)?;
     let mut stop = StopSignals::listen()?;
+    // Before the wait, during which an upgrade may replace this program's file.
+    let watchdog = (!args.command.is_empty()).then(Watchdog::start).transpose();
+    let watchdog = watchdog.map_err(|error| Failure::io("cannot start a watchdog", error))?;
     let guard = acquire(global, &args, &name, &mut stop).await?;
-    let Some((program, arguments)) = args.command.split_first() else {
+    let Some(((program, arguments), watchdog)) = args.command.split_first().zip(watchdog) else {
         output.line(&match output.format() {
             Format::Json => Object::new().with("fence", guard.fence()).to_line(),
             Format::Plain | Format::Raw | Format::Table => guard.fence().to_string(),
@@ -62,7 +64,7 @@ pub(crate) async fn lock(global: &Global, args: Lock) -> Result<(), Failure> {
     let mut command = Command::new(program);
     command.args(arguments).env("KV_LOCK", &name).env("KV_FENCE", guard.fence().to_string());
     let ended = match ProcessGroup::start(&mut command) {
-        Ok(group) => run(group, &guard, &mut stop).await,
+        Ok(group) => run(group, watchdog, &guard, &mut stop).await,
         Err(error) => Err(Failure::NotRun { command: program.display().to_string(), error }),
     };
     let ttl = args.ttl;
@@ -86,7 +88,11 @@ async fn acquire(
     let name = super::bytes(name.to_owned());
     let shown = escape(&name);
     let kv = client(global)?;
-    let lock = if args.etcd { kv.etcd_lock(name) } else { kv.lock(name) };
+    let lock = match (args.etcd, args.native) {
+        (true, _) => kv.etcd_lock(name),
+        (false, true) => kv.lock(name),
+        (false, false) => kv.lock(name).visible_to_etcd(),
+    };
     let lock = lock.ttl(args.ttl).value(identify(args));
     let waits = Notify::new();
     let mut reported = None;
@@ -138,12 +144,20 @@ async fn acquire(
 /// Supervises the command until it exits, and terminates it if the lock is lost. Forwards stop signals.
 async fn run(
     mut group: ProcessGroup,
+    mut watchdog: Watchdog,
     guard: &LockGuard,
     stop: &mut StopSignals,
 ) -> Result<(), Failure> {
     let notice = GRACE.min(guard.ttl() / 4);
+    // Leave a margin for SIGKILL to take effect, and for clock drift.
+    let deadline = || guard.until().map(|until| until - notice / 5);
     let io = |error| Failure::io("the command", error);
+    watchdog.kill_at(group.id(), deadline().unwrap_or_else(Instant::now)).await;
     let mut stopped = false;
+    // Often enough that the watchdog learns of the last renewal that comes in time.
+    let mut updates = interval(notice / 4);
+    updates.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut lost = pin!(guard.lost_within(notice));
     let ended = loop {
         tokio::select! {
             biased;
@@ -154,22 +168,30 @@ async fn run(
                     group.resume();
                 }
             },
-            () = guard.lost_within(notice) => {
-                // Leave a margin for SIGKILL to take effect, and for clock drift.
-                let until = guard.until().map(|until| until - notice / 5);
-                group.end(until.unwrap_or_else(|| Instant::now() + GRACE)).await.map_err(io)?;
+            () = &mut lost => {
+                let until = deadline().unwrap_or_else(|| Instant::now() + GRACE);
+                watchdog.kill_at(group.id(), until).await;
+                group.end(until).await.map_err(io)?;
                 return Err(Failure::Write(guard.lost_error()));
             }
             signal = stop.next() => {
                 stopped = true;
-                group.signal(signal);
+                group.forward(signal);
+            }
+            _tick = updates.tick() => if let Some(until) = deadline() {
+                watchdog.kill_at(group.id(), until).await;
             }
         }
     };
     // After a signal, also terminate the command's remaining children.
     if stopped || ended.signal().is_some() {
-        let until = guard.until().map_or_else(Instant::now, |until| until - notice / 5);
+        let until = deadline().unwrap_or_else(Instant::now);
+        let is_overdue = until <= Instant::now();
         group.end(until.min(Instant::now() + GRACE)).await.map_err(io)?;
+        // The watchdog has killed it while this process was frozen.
+        if is_overdue && ended.signal() == Some(Signal::KILL.as_raw()) {
+            return Err(Failure::Write(guard.lost_error()));
+        }
     }
     match ended.code() {
         Some(0) => Ok(()),
@@ -197,6 +219,11 @@ pub(super) fn describe_client(value: &Bytes) -> String {
         (client, Some(since)) => format!("{client}, requested at {since}"),
         (client, None) => client,
     }
+}
+
+/// Returns whether a lock value is from [`identify`].
+pub(super) fn is_own(value: &Bytes) -> bool {
+    client_and_time(value).1.is_some()
 }
 
 /// Parses a lock value into a description of the client and, if present, the time of its request.
@@ -263,6 +290,7 @@ mod tests {
             list: false,
             broken: None,
             etcd: false,
+            native: false,
             ttl: GRACE,
             wait: None,
             command: vec!["./backup.sh".into(), "--password=x".into()],

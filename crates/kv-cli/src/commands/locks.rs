@@ -9,9 +9,10 @@ use kv_client_core::{
     internals::{Kind, queues},
 };
 use kv_jsonl::Object;
+use kv_types::KeyValue;
 
 use super::client;
-use super::lock::{client_and_time, describe_client};
+use super::lock::{client_and_time, describe_client, is_own};
 use crate::args::{Format, Global, Locks};
 use crate::ask;
 use crate::failure::Failure;
@@ -35,21 +36,24 @@ async fn list(global: &Global, kv: &Client) -> Result<(), Failure> {
         Warning::IncompleteReport.print(format!("cannot list etcd locks: {error}"));
         Vec::new()
     });
-    for (name, _line) in &native {
-        if etcd.binary_search_by(|(other, _line)| other.cmp(name)).is_ok() {
-            Warning::TwoKindsOfLock.print(format!(
-                "{} is in use as a native lock and as an etcd lock, which do not exclude each other",
-                escape(name)
-            ));
-        }
+    let mut queues = BTreeMap::<_, Vec<_>>::new();
+    for (kind, (name, line)) in
+        native.iter().map(|it| ("native", it)).chain(etcd.iter().map(|it| ("etcd", it)))
+    {
+        queues.entry(name).or_default().extend(line.iter().map(|entry| (kind, entry)));
     }
-    let queues = native.iter().map(|it| ("native", it)).chain(etcd.iter().map(|it| ("etcd", it)));
     let leases = kv.leases().await.map_err(Failure::Read)?;
     let left: BTreeMap<u64, u64> = leases.iter().map(|it| (it.lease, it.left_ms)).collect();
     let mut rows = Vec::new();
-    for (kind, (name, line)) in queues {
-        for (ahead, entry) in line.iter().enumerate() {
-            let state = if ahead == 0 { "held" } else { "waiting" };
+    for (name, mut line) in queues {
+        line.sort_by_key(|(_, entry)| entry.create_revision);
+        let first_for_etcd = line.iter().find(|(kind, _)| *kind == "etcd").map(|(_, it)| &it.key);
+        // A client with a key of each kind is listed once.
+        line.dedup_by_key(|(_, entry)| (entry.create_revision, entry.lease));
+        for (ahead, (kind, entry)) in line.into_iter().enumerate() {
+            // etcd's own clients do not wait for a native key.
+            let is_held = ahead == 0 || first_for_etcd == Some(&entry.key) && !is_own(&entry.value);
+            let state = if is_held { "held" } else { "waiting" };
             // An entry without a lease stays until the lock is broken.
             let left_ms = left.get(&entry.lease).copied();
             match output.format() {
@@ -112,9 +116,20 @@ async fn break_lock(
     let mut output = Output::new(global.output)?;
     let name = super::bytes(name);
     let shown = kv_diff::escape(&name);
-    let queues = queues(kv, kind).await.map_err(Failure::Read)?;
-    let line = queues.into_iter().find(|(lock, _line)| *lock == name);
-    let Some(holder) = line.and_then(|(_lock, line)| line.into_iter().next()) else {
+    let first = async |kind| {
+        let queues = queues(kv, kind).await.map_err(Failure::Read)?;
+        let line = queues.into_iter().find(|(lock, _line)| *lock == name);
+        Ok::<_, Failure>(line.and_then(|(_lock, line)| line.into_iter().next()))
+    };
+    let own = first(kind).await?;
+    // A native client may only be waiting for it.
+    let is_ahead =
+        |etcd: &KeyValue| own.as_ref().is_none_or(|it| etcd.create_revision < it.create_revision);
+    if kind == Kind::Native && first(Kind::Etcd).await.ok().flatten().filter(is_ahead).is_some() {
+        narrate(&format!("lock {shown} is held as an etcd lock: pass --etcd to break that"));
+        return Err(Failure::No);
+    }
+    let Some(holder) = own else {
         narrate(&format!("lock {shown} is not held"));
         return Err(Failure::No);
     };

@@ -6,10 +6,13 @@ use std::time::{Duration, Instant};
 use futures::future::try_join_all;
 use kv_client_core::{Client, Effect, Error, ErrorKind, NewMember, join_command};
 use kv_jsonl::Object;
-use kv_net::tls::host_of;
-use kv_types::{MemberStatus, reported_settings::TLS_REQUIRED};
+use kv_net::tls::{host_of, is_loopback};
+use kv_types::{
+    MemberStatus,
+    reported_settings::{INSECURE, TLS_REQUIRED},
+};
 
-use super::{client, reported, shrink::shrink, takeover};
+use super::{client, protection::has_open_peer_port, reported, shrink::shrink, takeover};
 use crate::args::{Addresses, Format, Global, Member, Members};
 use crate::ask;
 use crate::failure::Failure;
@@ -44,9 +47,9 @@ pub(crate) async fn members(global: &Global, args: Members) -> Result<(), Failur
             return list(output, &found, &cluster.member_names().await);
         }
         Members::Add { addresses } => {
-            let tls = TlsUse::of(&kv).await;
+            let security = Security::of(&kv, &addresses).await;
             return match cluster.add_learner(&addresses.peer, &addresses.client).await {
-                Ok(added) => added_node(output, &added, &addresses, tls),
+                Ok(added) => added_node(output, &added, &addresses, security),
                 Err(error) => Err(not_added(&kv, error, &addresses).await),
             };
         }
@@ -216,15 +219,36 @@ enum TlsUse {
     Required,
 }
 
-impl TlsUse {
-    async fn of(kv: &Client) -> Self {
+/// The protection that a new node shares with the members.
+#[derive(Clone, Copy)]
+struct Security {
+    tls: TlsUse,
+    is_insecure: bool,
+    needs_client_certificate: bool,
+}
+
+impl Security {
+    async fn of(kv: &Client, at: &Addresses) -> Self {
         let status = kv.cluster().report().await;
-        if !status.nodes.iter().any(|node| node.details.has_certificate) {
-            return Self::None;
-        }
-        let is_required = status.nodes.iter().any(|it| reported(it, TLS_REQUIRED) == Some("true"))
-            || kv.access().report().await.is_ok_and(|it| it.requires_tls);
-        if is_required { Self::Required } else { Self::Optional }
+        let any_sets =
+            |setting| status.nodes.iter().any(|it| reported(it, setting) == Some("true"));
+        let needs_client_certificate =
+            status.nodes.iter().any(|it| it.details.protection.needs_client_certificate);
+        let is_open = has_open_peer_port(&status);
+        let tls = if !status.nodes.iter().any(|node| node.details.has_certificate) {
+            TlsUse::None
+        } else if any_sets(TLS_REQUIRED)
+            || needs_client_certificate
+            || !is_open && !is_loopback(&at.peer)
+            || kv.access().report().await.is_ok_and(|it| it.requires_tls)
+        {
+            TlsUse::Required
+        } else {
+            TlsUse::Optional
+        };
+        // `kv-server etcd` always has that setting, also with mutual TLS.
+        let is_insecure = any_sets(INSECURE) && (is_open || !needs_client_certificate);
+        Self { tls, is_insecure, needs_client_certificate }
     }
 }
 
@@ -233,16 +257,18 @@ fn added_node(
     mut output: Output,
     added: &NewMember,
     at: &Addresses,
-    tls: TlsUse,
+    Security { tls, is_insecure, needs_client_certificate }: Security,
 ) -> Result<(), Failure> {
     let data_dir = format!("node-{:02}", added.id);
     let mut command = join_command(added.id, &data_dir, &at.client, &at.peer, &added.cluster_id);
+    command.extend(is_insecure.then(|| "--insecure".to_owned()));
     let id = added.id;
     let files = format!(
         "--tls-ca certs/ca.pem --tls-cert certs/node-{id}.pem --tls-key certs/node-{id}.key"
     );
     if tls == TlsUse::Required {
         command.extend(files.split(' ').map(str::to_owned));
+        command.extend(needs_client_certificate.then(|| "--tls-client-cert".to_owned()));
     }
     match output.format() {
         Format::Json => {

@@ -15,6 +15,7 @@ mod etcd;
 mod events;
 mod export;
 mod history;
+mod identity;
 mod import;
 mod keys;
 mod lease;
@@ -25,6 +26,7 @@ mod locks;
 mod members;
 mod overview;
 mod pipe;
+mod protection;
 mod range;
 mod restart;
 mod setup;
@@ -47,7 +49,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_client_core::{
-    Client, ClientBuilder, ClusterStatus, Consistency, Error, ErrorKind, NodeReport,
+    Client, ClientBuilder, ClusterStatus, Consistency, Error, NodeReport,
     internals::{Point, TlsFiles},
 };
 use kv_net::Connector;
@@ -56,7 +58,7 @@ use kv_types::{KeyRange, NodeReply, Survey};
 use self::history::suggest_backup;
 use crate::endpoints;
 use crate::failure::Failure;
-use crate::login::{credentials, renew};
+use crate::login::renew;
 use crate::output::escape;
 use crate::silence::report_outages;
 use crate::warning::Warning;
@@ -74,37 +76,15 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
     }
     endpoints::check_names(&global, &parsed?).await?;
     global.connector = connector(&global)?;
-    if !matches!(cli.command, Command::Login { .. }) {
+    if !matches!(cli.command, Command::Login { .. } | Command::Logout) {
         access::split_user(&mut global).await;
-        log_in(&mut global).await?;
+        identity::choose(&mut global).await?;
     }
     let ended = perform(&global, cli.command).await;
     if let Some(credentials) = &global.credentials {
         renew(&global, credentials);
     }
     ended
-}
-
-/// Sets the credentials. On a Unix socket, those that were only inherited are left out unless they work: the admin socket is the
-/// way in when the users are gone or a password is lost, and the shell still has its variables then.
-async fn log_in(global: &mut Global) -> Result<(), Failure> {
-    let is_socket = global.endpoints.iter().all(|it| it.starts_with(kv_net::UNIX_ADDRESS));
-    if !is_socket || global.has_explicit_user {
-        return credentials(global).map(|found| global.credentials = found);
-    }
-    let has_password = global.password.is_some() || global.password_file.is_some();
-    if global.user.is_none() || has_password {
-        global.credentials = credentials(global).ok().flatten();
-    }
-    if global.credentials.is_some()
-        && let Err(error) = builder(global).connect().await
-        && matches!(error.kind(), ErrorKind::Denied | ErrorKind::NoLeader)
-    {
-        Warning::SocketWithoutLogin.print(format!("using the socket without a login: {error}"));
-        global.credentials = None;
-    }
-    global.user.take_if(|_| global.credentials.is_none());
-    Ok(())
 }
 
 /// Returns whether a command needs no cluster, and so ignores the endpoints, credentials and TLS files. It may be about to
@@ -119,7 +99,6 @@ fn is_local(command: &Command) -> bool {
     matches!(
         command,
         Command::Completions { .. }
-            | Command::Logout
             | Command::Snapshot(Snapshot::Verify { .. })
             | Command::Tls(Tls::Node { .. } | Tls::User { .. })
     )
@@ -152,8 +131,8 @@ async fn perform(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Status(status) => status::status(global, status).await,
         Command::Top { once } => top::top(global, once).await,
         Command::Tls(args) => tls::tls(global, args).await,
-        Command::Login { name } => access::log_in(global, name).await,
-        Command::Logout => access::log_out(global).await,
+        Command::Login { name } => identity::log_in(global, name).await,
+        Command::Logout => identity::log_out(global).await,
         Command::User(args) => access::user(global, args).await,
         Command::Role(args) => access::role(global, args).await,
         Command::Auth(args) => access::auth(global, args).await,

@@ -5,7 +5,6 @@ use kv_types::show_name;
 
 use crate::failure::Failure;
 use crate::output::narrate;
-use crate::warning::Warning;
 
 pub(super) async fn shrink(
     cluster: &Cluster,
@@ -20,11 +19,20 @@ pub(super) async fn shrink(
     };
     let (mut surplus, kept): (Vec<_>, Vec<_>) =
         status.nodes.iter().filter(|node| node.id.is_some()).partition(|node| is_surplus(node));
-    // A mistyped name matches nothing, and its node would be stopped while it still votes.
-    let names = kept.iter().filter_map(|node| node.name.as_ref());
-    for name in names.filter(|name| !to.contains(name)) {
-        Warning::UnlistedMember
-            .print(format!("{} is in neither list, and remains a member", show_name(name)));
+    let is_member = |name: &String| status.nodes.iter().any(|it| it.name.as_ref() == Some(name));
+    let unmatched =
+        from.iter().find(|name| !name.is_empty() && !to.contains(name) && !is_member(name));
+    let mut names = kept.iter().filter_map(|node| node.name.as_ref());
+    // With a mistyped name, its node would be stopped while it still votes.
+    if let Some((unmatched, unlisted)) = unmatched.zip(names.find(|name| !to.contains(name))) {
+        return Err(Failure::refused(
+            format!(
+                "{} is no member, and the member {} is in neither list; nothing was changed",
+                show_name(unmatched),
+                show_name(unlisted)
+            ),
+            "correct the name, or add that member to --to",
+        ));
     }
     if surplus.is_empty() {
         narrate("those members have been removed already");

@@ -3,6 +3,8 @@
 //! It uses the nodes' own status reports, so it works with every release and needs no leader. With one, it also checks the
 //! backups on record and the limits.
 
+mod denials;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -183,6 +185,7 @@ fn examine(status: &ClusterStatus, index: u64) -> Vec<Finding> {
     found.extend(examine_certificates(status));
     found.extend(examine_backup(status));
     found.extend(collect_advice(status));
+    found.extend(denials::examine(status));
     // A node that is down has its own finding. The blocker would advise removing it, even if it is only superseded.
     let is_up = |id| status.nodes.iter().any(|it| it.id == Some(id) && it.is_up());
     for blocker in status.level_blocked.iter().filter(|it| is_up(it.id)) {

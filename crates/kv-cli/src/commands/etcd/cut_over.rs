@@ -92,7 +92,7 @@ pub(super) struct Switched {
 }
 
 pub(super) struct CutOver<'a> {
-    kv: &'a Client,
+    pub(super) kv: Client,
     args: &'a FromEtcd,
     /// The longest time under the fence.
     limit: Duration,
@@ -102,12 +102,14 @@ pub(super) struct CutOver<'a> {
 
 impl<'a> CutOver<'a> {
     /// Starts to listen for the command, so that an early one is kept.
-    pub(super) fn new(
-        kv: &'a Client,
-        args: &'a FromEtcd,
-        limit: Duration,
-    ) -> Result<Self, Failure> {
-        Ok(Self { kv, args, limit, command: listen(SignalKind::user_defined1())?, attempt: None })
+    pub(super) fn new(kv: &Client, args: &'a FromEtcd, limit: Duration) -> Result<Self, Failure> {
+        Ok(Self {
+            kv: kv.clone(),
+            args,
+            limit,
+            command: listen(SignalKind::user_defined1())?,
+            attempt: None,
+        })
     }
 
     /// Checks that both stores support a cut-over.
@@ -140,7 +142,7 @@ impl<'a> CutOver<'a> {
     ) -> Result<Switched, Failure> {
         let mut source = follower.source.clone();
         let keys = follower
-            .during(compare(&mut source, self.kv, None))
+            .during(compare(&mut source, &self.kv, None))
             .await?
             .map_err(Difference::report)?;
         narrate(&format!("compared {}: the stores are equal", kv_units::counted(keys, "key")));
@@ -191,7 +193,7 @@ impl<'a> CutOver<'a> {
 
     /// Fails once the cluster serves clients, whose leases this process must not keep alive.
     async fn check_standby(&self) -> Result<(), Failure> {
-        if Marker::find(self.kv).await?.is_on_standby() {
+        if Marker::find(&self.kv).await?.is_on_standby() {
             return Ok(());
         }
         Err(Failure::refused(
@@ -212,7 +214,7 @@ impl<'a> CutOver<'a> {
                 "compact and defragment it, or raise its --quota-backend-bytes",
             ));
         }
-        let fence = Fence::register(self.kv).await?;
+        let fence = Fence::register(&self.kv).await?;
         let mut watchdog = follower.during(watchdog::start(fence, self.limit).map(Ok)).await?;
         let mut previous = Duration::MAX;
         loop {
@@ -251,7 +253,7 @@ impl<'a> CutOver<'a> {
         follower.catch_up().await?;
         let (revision, source) = (follower.revision(), &follower.source);
         let ((), ours, theirs, alarms, are_users_current) = tokio::try_join!(
-            compare_keys(source, self.kv, revision, follower.recent_keys()),
+            compare_keys(source, &self.kv, revision, follower.recent_keys()),
             async { self.kv.revision().await.map_err(Failure::Read) },
             async { source.clone().revision().await },
             async { source.clone().alarm(AlarmAction::Get, 0).await },
@@ -272,7 +274,7 @@ impl<'a> CutOver<'a> {
         };
         let backup = users.backup();
         attempt.commit = Some((revision, backup.enabled));
-        fence.commit(self.kv, backup.clone()).await?;
+        fence.commit(&self.kv, backup.clone()).await?;
         let pause = attempt.since.elapsed();
         self.attempt = None;
         if !backup.is_empty() {
@@ -294,7 +296,7 @@ impl<'a> CutOver<'a> {
             )
         };
         if let Some((revision, enables_auth)) = attempt.commit {
-            let is_cancelled = match attempt.fence.cancel(self.kv).await {
+            let is_cancelled = match attempt.fence.cancel(&self.kv).await {
                 // The commit has locked this client out.
                 Err(Failure::Read(error)) if enables_auth && error.kind() == ErrorKind::Denied => {
                     false

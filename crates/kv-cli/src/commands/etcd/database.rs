@@ -7,11 +7,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use etcd_wire::{backend::Backend, bolt::Database};
-use kv_client_core::Client;
 use kv_client_core::internals::{Copy, FIRST_REVISION, ImportError};
 use kv_types::ChangeLog;
 
-use super::marker::Marker;
 use crate::failure::Failure;
 use crate::output::narrate;
 use crate::progress::{Progress, SHOWN_EVERY};
@@ -91,31 +89,34 @@ pub(crate) async fn check(file: File, name: &str) -> Result<u64, Failure> {
     Ok(revision)
 }
 
-/// Sets the marker, and copies the leases and the changes that the cluster does not have yet.
-///
-/// `protect` runs once the database is known to fit. It returns the client with which to continue, if that changes.
-pub(super) async fn copy(
-    Verified { name, backend, .. }: Verified,
-    copy: &mut Copy,
-    marker: &mut Marker,
-    protect: impl Future<Output = Result<Option<Client>, Failure>>,
-) -> Result<(), Failure> {
-    let log: Arc<dyn ChangeLog> = Arc::new(backend);
-    let warn = |warning| Warning::EtcdSource.print(warning);
-    let log = copy.check_log(&log, &name, warn).await.map_err(|error| failure(&name, error))?;
-    if copy.revision() != FIRST_REVISION {
-        narrate(&format!("resuming an interrupted import after revision {}", copy.revision()));
+/// A database that is known to fit into the cluster.
+pub(super) struct Checked {
+    name: String,
+    log: Arc<dyn ChangeLog>,
+}
+
+impl Verified {
+    /// Checks the database against the cluster's limits, and writes nothing.
+    pub(super) async fn check(self, copy: &mut Copy) -> Result<Checked, Failure> {
+        let (name, log): (_, Arc<dyn ChangeLog>) = (self.name, Arc::new(self.backend));
+        let warn = |warning| Warning::EtcdSource.print(warning);
+        let log = copy.check_log(&log, &name, warn).await.map_err(|error| failure(&name, error))?;
+        Ok(Checked { name, log })
     }
-    marker.set().await?;
-    if let Some(kv) = protect.await? {
-        *marker = Marker::find(&kv).await?;
-        copy.set_client(kv);
-    }
-    let progress = Progress::new(None);
-    let show = |done: u64| {
-        if done.is_multiple_of(SHOWN_EVERY) {
-            progress.show(done, done, "changes");
+}
+
+impl Checked {
+    /// Copies the leases and the changes that the cluster does not have yet.
+    pub(super) async fn copy(self, copy: &mut Copy) -> Result<(), Failure> {
+        if copy.revision() != FIRST_REVISION {
+            narrate(&format!("resuming an interrupted import after revision {}", copy.revision()));
         }
-    };
-    copy.copy_log(&log, show).await.map_err(|error| failure(&name, error))
+        let progress = Progress::new(None);
+        let show = |done: u64| {
+            if done.is_multiple_of(SHOWN_EVERY) {
+                progress.show(done, done, "changes");
+            }
+        };
+        copy.copy_log(&self.log, show).await.map_err(|error| failure(&self.name, error))
+    }
 }

@@ -13,6 +13,7 @@ pub(super) mod database;
 mod fence;
 mod follow;
 mod marker;
+mod protect;
 mod source;
 mod users;
 mod watchdog;
@@ -34,8 +35,9 @@ use self::compare::{Difference, compare};
 use self::cut_over::{CutOver, Switched, until_signalled};
 use self::database::Verified;
 use self::{fence::Fence, follow::Follower, marker::Marker, source::Source, users::Users};
-use super::snapshot::{Guard, is_open, refuse_to_strand_user};
+use super::snapshot::{Guard, refuse_to_strand_user};
 use crate::args::{CutOverMode, Format, FromEtcd, Global};
+use crate::ask;
 use crate::failure::Failure;
 use crate::output::{Output, narrate};
 use crate::warning::Warning;
@@ -46,16 +48,19 @@ enum Outcome {
     Switched(Switched),
 }
 
+enum Origin {
+    File(Verified),
+    Live(Source),
+}
+
 struct Import<'a> {
     global: &'a Global,
     args: &'a FromEtcd,
-    kv: &'a Client,
+    kv: Client,
     copy: Copy,
     marker: Marker,
-}
-
-fn source(global: &Global, args: &FromEtcd) -> Result<Source, Failure> {
-    Source::new(args, global.timeout, global.allow_plaintext_secrets)
+    guard: Option<Guard>,
+    patience: Duration,
 }
 
 pub(crate) async fn import(
@@ -65,90 +70,116 @@ pub(crate) async fn import(
 ) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let file =
-        OptionFuture::from(args.from_etcd_snapshot.clone().map(read_file)).await.transpose()?;
-    let is_protected = |file: &&Verified| file.backend.access.backup.enabled && !args.skip_users;
-    let guard = file.as_ref().filter(is_protected).map(|file| Guard::new(file.secret));
+        OptionFuture::from(args.from_etcd_snapshot.clone().map(|path| read_file(global, path)))
+            .await
+            .transpose()?;
+    let origin = match file {
+        Some(file) => Origin::File(file),
+        None => Origin::Live(Source::new(&args, global.timeout, global.allow_plaintext_secrets)?),
+    };
+    let guard = match &origin {
+        _ if args.skip_users => None,
+        Origin::File(file) => file.backend.access.backup.enabled.then(|| Guard::new(file.secret)),
+        Origin::Live(source) => protect::live_guard(&args, source)?,
+    };
     let (kv, resumed) = Guard::connect(guard.as_ref(), global, patience).await?;
     let global = resumed.as_ref().unwrap_or(global);
     let cut_over = args.cut_over.map(|_| CutOver::new(&kv, &args, global.timeout)).transpose()?;
     let initial_revision = kv.revision().await.map_err(Failure::Read)?;
-    if let Some(id) = args.watchdog {
-        return watchdog::run(
-            Fence(id),
-            &kv,
-            source(global, &args)?,
-            global.timeout.saturating_mul(2),
-        )
-        .await;
-    }
-    if args.cut_over == Some(CutOverMode::Abort) {
-        cut_over::recover(&kv, &mut source(global, &args)?).await?;
-        narrate("etcd accepts writes");
-        return Ok(());
+    if let Origin::Live(source) = &origin {
+        if let Some(id) = args.watchdog {
+            let limit = global.timeout.saturating_mul(2);
+            return watchdog::run(Fence(id), &kv, source.clone(), limit).await;
+        }
+        if args.cut_over == Some(CutOverMode::Abort) {
+            cut_over::recover(&kv, &mut source.clone()).await?;
+            narrate("etcd accepts writes");
+            return Ok(());
+        }
     }
     let marker = Marker::find(&kv).await?;
     let level = kv.cluster().report().await.level;
     let copy = Copy::new(kv.clone(), initial_revision);
-    let mut import = Import { global, args: &args, kv: &kv, copy, marker };
-    let outcome = match (cut_over, file) {
-        (Some(cut_over), _) => Box::pin(import.cut_over(cut_over)).await,
-        (None, _) if import.marker.is_on_standby() => Err(Failure::refused(
+    let mut import = Import { global, args: &args, kv, copy, marker, guard, patience };
+    let outcome = match (origin, cut_over) {
+        (Origin::Live(source), Some(cut_over)) => Box::pin(import.cut_over(source, cut_over)).await,
+        _ if import.marker.is_on_standby() => Err(Failure::refused(
             "this cluster is waiting for a cut-over, and would otherwise serve clients next to etcd",
             "continue with --from-etcd, --follow and --cut-over",
         )),
-        (None, Some(file)) => import.copy_file(file, guard, patience).await,
-        (None, None) => import.run().await,
+        (Origin::File(file), _) => import.copy_file(file).await,
+        (Origin::Live(source), None) => import.run(source).await,
     };
     let outcome = outcome.inspect_err(|failure| import.marker.explain(failure))?;
     if import.copy.has_lease(LEASE_HOLD) {
-        explain_leases(&kv, level).await;
+        explain_leases(&import.kv, level).await;
     }
     print_result(&mut output, &outcome)
 }
 
-async fn read_file(path: PathBuf) -> Result<Verified, Failure> {
+async fn read_file(global: &Global, path: PathBuf) -> Result<Verified, Failure> {
     let input = Input::open(path).await?;
     let file = input.rewound().map_err(|error| Failure::io(&input.name, error))?;
     let verified = database::verify(file, &input.name).await?;
-    if verified.backend.is_cut_over().map_err(|error| Failure::io(&input.name, error))? {
-        Warning::EtcdSource
-            .print("this etcd had been cut over to another cluster, and lacks the writes since");
+    let is_stale =
+        verified.backend.is_cut_over().map_err(|error| Failure::io(&input.name, error))?;
+    if is_stale && !global.yes {
+        let what = "an etcd that had been cut over to another cluster, and lacks the writes since";
+        ask::ensure_interactive(&format!("import {what},"))?;
+        ask::confirm(&format!("Import {what}?"), "nothing was changed").await?;
     }
     Ok(verified)
 }
 
 impl<'a> Import<'a> {
-    async fn copy_file(
-        &mut self,
-        file: Verified,
-        guard: Option<Guard>,
-        patience: Duration,
-    ) -> Result<Outcome, Failure> {
-        let Self { global, args, kv, .. } = *self;
+    async fn copy_file(&mut self, file: Verified) -> Result<Outcome, Failure> {
         check_new(self.copy.revision(), &self.marker)?;
-        let access = users::plan(global, kv, args, &file.backend.access).await?;
-        let protect = async {
-            match guard {
-                Some(guard) => guard.raise(global, kv, patience).await,
-                None => refuse_to_strand_user(kv).await.map(|()| None),
-            }
-        };
-        database::copy(file, &mut self.copy, &mut self.marker, protect).await?;
+        let access = users::plan(self.global, &self.kv, self.args, &file.backend.access).await?;
+        let has_logins = file.backend.access.backup.enabled;
+        let file = file.check(&mut self.copy).await?;
+        self.begin(has_logins).await?;
+        file.copy(&mut self.copy).await?;
         self.marker.finish(access).await?;
         Ok(Outcome::Copied { revision: self.copy.revision() })
     }
 
+    /// Makes the first writes: marks the cluster, and closes it if etcd `has_logins`.
+    async fn begin(&mut self, has_logins: bool) -> Result<(), Failure> {
+        let guard = if !has_logins || self.args.skip_users {
+            refuse_to_strand_user(&self.kv).await?;
+            None
+        } else if Guard::check(self.global, &self.kv).await? {
+            Some(self.guard.as_ref().ok_or_else(|| {
+                Failure::refused(
+                    "etcd requires logins, and protecting the copy needs the credentials for it in a file; nothing was changed",
+                    "pass --etcd-user, or enable authentication here first",
+                )
+            })?)
+        } else {
+            None
+        };
+        match self.args.cut_over {
+            Some(_) => self.marker.set_standby().await?,
+            None => self.marker.set().await?,
+        }
+        if let Some(guard) = guard {
+            self.kv = guard.raise(self.global, &self.kv, self.patience).await?;
+            self.marker = Marker::find(&self.kv).await?;
+            self.copy.set_client(self.kv.clone());
+        }
+        Ok(())
+    }
+
     /// Imports without changing etcd.
-    async fn run(&mut self) -> Result<Outcome, Failure> {
-        let Self { global, args, kv, .. } = *self;
-        let mut source = source(global, args)?;
+    async fn run(&mut self, mut source: Source) -> Result<Outcome, Failure> {
+        let args = self.args;
         if source.alarm(AlarmAction::Get, 0).await?.iter().any(|it| Fence::of(it).is_some()) {
             return Err(Failure::refused(
                 "this etcd has been cut over to another cluster, and lacks the writes since",
                 "import from that cluster; only if it is lost for good, run `etcdctl alarm disarm` first",
             ));
         }
-        let (mut users, resumes) = self.copy_database(&mut source).await?;
+        let mut users = self.copy_database(&mut source).await?;
         if !args.follow {
             self.marker.finish(users.restore).await?;
             return Ok(Outcome::Copied { revision: self.copy.revision() });
@@ -156,9 +187,10 @@ impl<'a> Import<'a> {
         let mut follower = Follower::new(source.clone(), &mut self.copy);
         follower.until_idle(args.idle).await?;
         let revision = follower.revision();
-        let keys = compare(&mut source, kv, Some(revision)).await?.map_err(Difference::report)?;
+        let keys =
+            compare(&mut source, &self.kv, Some(revision)).await?.map_err(Difference::report)?;
         users.refresh(&mut source).await?;
-        if resumes {
+        if users.is_resumed {
             users.check_leftovers().await?;
         }
         follower.catch_up().await?;
@@ -166,12 +198,16 @@ impl<'a> Import<'a> {
         Ok(Outcome::Equal { revision, keys })
     }
 
-    async fn cut_over(&mut self, mut cut_over: CutOver<'_>) -> Result<Outcome, Failure> {
-        let mut source = source(self.global, self.args)?;
+    async fn cut_over(
+        &mut self,
+        mut source: Source,
+        mut cut_over: CutOver<'_>,
+    ) -> Result<Outcome, Failure> {
         let switched = until_signalled(async {
-            cut_over::recover(self.kv, &mut source).await?;
+            cut_over::recover(&self.kv, &mut source).await?;
             cut_over.check(&mut source).await?;
-            let (users, _resumes) = self.copy_database(&mut source).await?;
+            let users = self.copy_database(&mut source).await?;
+            cut_over.kv = self.kv.clone();
             cut_over.run(Follower::new(source.clone(), &mut self.copy), users).await
         });
         let switched = match switched.await {
@@ -184,9 +220,9 @@ impl<'a> Import<'a> {
         Ok(Outcome::Switched(switched))
     }
 
-    /// Copies a running etcd's database. Returns its users, and whether a complete import is to follow etcd again.
-    async fn copy_database(&mut self, source: &mut Source) -> Result<(Users<'a>, bool), Failure> {
-        let Self { global, args, kv, ref mut copy, ref mut marker } = *self;
+    /// Copies a running etcd's database. Returns its users.
+    async fn copy_database(&mut self, source: &mut Source) -> Result<Users<'a>, Failure> {
+        let Self { global, args, ref kv, ref mut copy, ref marker, .. } = *self;
         check_distinct(kv, source).await?;
         let revision = copy.revision();
         let resumes = revision != FIRST_REVISION
@@ -202,27 +238,23 @@ impl<'a> Import<'a> {
         if resumes || marker.is_set() {
             copy.adopt_leases().await?;
         }
-        if args.cut_over.is_some() {
-            marker.set_standby().await?;
-        }
-        let (users, verified) = Users::download(global, args, kv, source).await?;
+        let (mut users, verified) = Users::download(global, args, kv, source).await?;
+        users.is_resumed = resumes;
         if resumes || args.cut_over.is_some() {
             users.check_leftovers().await?;
         }
-        if args.cut_over.is_some() && users.backup().enabled && is_open(kv).await? {
-            Warning::OpenCluster.print("etcd's users take effect at the cut-over; until then, `kvctl` can read the copy without a login",
-            );
-        }
-        if resumes {
-            marker.set().await?;
-        } else {
-            let protect = async { refuse_to_strand_user(kv).await.map(|()| None) };
-            database::copy(verified, copy, marker, protect).await?;
+        let has_logins = users.backup().enabled;
+        protect::check_cluster(kv, args, has_logins).await?;
+        let database = if resumes { None } else { Some(verified.check(copy).await?) };
+        self.begin(has_logins).await?;
+        users.kv = self.kv.clone();
+        if let Some(database) = database {
+            database.copy(&mut self.copy).await?;
         }
         if args.follow {
-            narrate(&format!("copied up to revision {}; following", copy.revision()));
+            narrate(&format!("copied up to revision {}; following", self.copy.revision()));
         }
-        Ok((users, resumes))
+        Ok(users)
     }
 }
 

@@ -54,7 +54,7 @@ pub(super) struct Source {
     is_tls: bool,
     endpoints: Vec<String>,
     transport: Transport,
-    login: Option<AuthenticateRequest>,
+    pub(super) login: Option<AuthenticateRequest>,
     /// How long to keep reconnecting after a failure.
     retry_timeout: Duration,
     /// The index of the current or next endpoint, modulo their number.

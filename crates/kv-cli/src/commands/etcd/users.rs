@@ -2,13 +2,13 @@
 
 use etcd_wire::auth::Converted;
 use kv_backup::snapshot::SavedAccess;
-use kv_client_core::{Client, ErrorKind};
-use kv_types::{AccessBackup, IMPORT_MARKER, show_name};
+use kv_client_core::{Client, Credentials, ErrorKind};
+use kv_types::{AccessBackup, IMPORT_MARKER, RESTORE_USER, show_name};
 
 use super::database::{self, Verified};
 use super::source::{AuthVersion, Source};
 use crate::args::{FromEtcd, Global};
-use crate::commands::snapshot::{AccessRestore, warn_if_exposed};
+use crate::commands::snapshot::{AccessRestore, refuse_to_strand_user, warn_if_exposed};
 use crate::failure::Failure;
 use crate::output::narrate;
 use crate::warning::Warning;
@@ -17,7 +17,9 @@ use crate::warning::Warning;
 pub(super) struct Users<'a> {
     global: &'a Global,
     args: &'a FromEtcd,
-    kv: &'a Client,
+    pub(super) kv: Client,
+    /// Whether a complete import follows etcd again, so that the cluster has etcd's earlier users.
+    pub(super) is_resumed: bool,
     /// Read before the database, so that a change in between causes another download.
     version: Option<AuthVersion>,
     found: AccessBackup,
@@ -29,7 +31,7 @@ impl<'a> Users<'a> {
     pub(super) async fn download(
         global: &'a Global,
         args: &'a FromEtcd,
-        kv: &'a Client,
+        kv: &Client,
         source: &mut Source,
     ) -> Result<(Self, Verified), Failure> {
         let version =
@@ -38,7 +40,10 @@ impl<'a> Users<'a> {
         let verified = database::verify(file, "the database of the etcd").await?;
         let restore = plan(global, kv, args, &verified.backend.access).await?;
         let found = verified.backend.access.backup.clone();
-        Ok((Self { global, args, kv, version, found, restore }, verified))
+        Ok((
+            Self { global, args, kv: kv.clone(), is_resumed: false, version, found, restore },
+            verified,
+        ))
     }
 
     /// Returns whether etcd is known to have the same users, roles and auth state as at the download.
@@ -51,7 +56,12 @@ impl<'a> Users<'a> {
     pub(super) async fn refresh(&mut self, source: &mut Source) -> Result<(), Failure> {
         if !self.are_current(source).await? {
             narrate("reading etcd's users and roles again");
-            *self = Self::download(self.global, self.args, self.kv, source).await?.0;
+            let (current, _database) =
+                Self::download(self.global, self.args, &self.kv, source).await?;
+            *self = Self { is_resumed: self.is_resumed, ..current };
+            if !self.found.enabled {
+                refuse_to_strand_user(&self.kv).await?;
+            }
         }
         Ok(())
     }
@@ -66,7 +76,7 @@ impl<'a> Users<'a> {
 
     /// Fails if this cluster has users or roles that etcd has changed or deleted since an earlier import, as a restore keeps them.
     ///
-    /// They cannot be told from an operator's own, which a cluster with authentication needs. There, this only warns.
+    /// They cannot be told from an operator's own, which a cluster needs that had authentication before the import. There, this only warns.
     pub(super) async fn check_leftovers(&self) -> Result<(), Failure> {
         if self.args.skip_users {
             return Ok(());
@@ -75,7 +85,10 @@ impl<'a> Users<'a> {
             Err(error) if error.kind() == ErrorKind::Unsupported => return Ok(()),
             ours => ours.map_err(Failure::Read)?,
         };
-        let users = ours.users.iter().filter(|it| !self.found.users.contains(it));
+        let users = ours
+            .users
+            .iter()
+            .filter(|it| it.name != RESTORE_USER && !self.found.users.contains(it));
         let roles = ours
             .roles
             .iter()
@@ -88,13 +101,18 @@ impl<'a> Users<'a> {
         }
         let message =
             format!("in this cluster, but missing or different in etcd: {}", names.join(", "));
-        if ours.enabled {
+        let is_guarded = ours.users.iter().any(|it| it.name == RESTORE_USER);
+        let caller = self.global.credentials.as_ref().and_then(Credentials::user);
+        let is_from_etcd = |name: &String| self.found.users.iter().any(|it| it.name == *name);
+        let was_enabled_by_import = is_guarded
+            || self.is_resumed && self.found.enabled && caller.as_ref().is_none_or(is_from_etcd);
+        if ours.enabled && !was_enabled_by_import {
             Warning::AccessNotRestored.print(message);
             return Ok(());
         }
         Err(Failure::refused(
             message,
-            "remove them with `kvctl user remove` and `kvctl role remove`, or pass --skip-users",
+            "remove them with `kvctl user remove` and `kvctl role remove`; if they are your own, log in as one of them, or pass --skip-users",
         ))
     }
 }
@@ -106,25 +124,13 @@ pub(super) async fn plan(
     args: &FromEtcd,
     found: &Converted,
 ) -> Result<Option<AccessRestore>, Failure> {
-    let mut backup = found.backup.clone();
-    // Without a cut-over, a migration leaves enabling authentication to the operator: it may have to be resumed, and clients that send etcd their
-    // passwords without TLS would be locked out.
-    let is_migration = args.from_etcd_snapshot.is_none() && args.cut_over.is_none();
-    if is_migration || args.skip_users {
-        warn_if_exposed(kv, &SavedAccess::Omitted { enabled: backup.enabled }).await?;
-        (backup.enabled, backup.requires_tls) = (false, false);
-    }
+    let backup = found.backup.clone();
     if args.skip_users {
+        warn_if_exposed(kv, &SavedAccess::Omitted { enabled: backup.enabled }).await?;
         return Ok(None);
     }
     for warning in &found.warnings {
         Warning::EtcdSource.print(warning);
     }
-    match AccessRestore::plan(global, kv, &SavedAccess::Complete(backup, Vec::new())).await {
-        Err(Failure::Write(error)) if is_migration && error.kind() == ErrorKind::Unsupported => {
-            Warning::AccessNotRestored.print(error);
-            Ok(None)
-        }
-        planned => planned,
-    }
+    AccessRestore::plan(global, kv, &SavedAccess::Complete(backup, Vec::new())).await
 }

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use kv_client_core::{Client, Credentials, ErrorKind};
-use kv_types::{AccessChange, AccessReport, ROOT, Secret, UserReport, WriteOperation, show_name};
+use kv_types::{
+    AccessChange, AccessReport, METRICS, ROOT, Secret, UserReport, WriteOperation, show_name,
+};
 
 use super::file::{User, Wanted};
 use crate::args::Global;
@@ -60,6 +62,13 @@ fn steps(report: &AccessReport, wanted: &Wanted) -> Vec<Step> {
     let mut plan = Plan::default();
     if wanted.users.keys().any(|name| name != ROOT) {
         plan.role(report, MANAGED, &[]);
+    }
+    let reads_metrics = wanted.users.values().flat_map(|it| &it.roles).any(|it| it == METRICS);
+    if reads_metrics
+        && !wanted.roles.contains_key(METRICS)
+        && report.roles.iter().all(|it| it.name != METRICS)
+    {
+        plan.role(report, METRICS, &[]);
     }
     for (name, role) in &wanted.roles {
         plan.role(report, name, &role.permissions());

@@ -18,7 +18,7 @@ use kv_backup::{Keys, continuous::Restores};
 use kv_jsonl::Object;
 use kv_units::counted;
 
-pub(super) use self::restore_access::{AccessRestore, is_open, warn_if_exposed};
+pub(super) use self::restore_access::{AccessRestore, warn_if_exposed};
 pub(super) use self::restore_guard::{Guard, refuse_to_strand_user};
 pub(super) use self::save::{keep, may_replace, temp_file_beside};
 use super::{etcd::database, seconds_text};

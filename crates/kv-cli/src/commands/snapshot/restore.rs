@@ -42,7 +42,7 @@ use super::{
     restore_limits, warn_if_exposed,
 };
 use crate::args::{Global, RestoreOptions};
-use crate::commands::reported;
+use crate::commands::{protection::Original, reported};
 use crate::failure::{Failure, failed};
 use crate::output::{Output, escape, narrate};
 use crate::progress::{Progress, Terminal};
@@ -76,9 +76,14 @@ pub(super) async fn restore(
     }
     let access = if skip_users {
         warn_if_exposed(&kv, &head.access).await?;
-        AccessRestore::plan_revocations(global, &kv, &head.access).await
+        AccessRestore::plan_revocations(global, &kv, &head.access).await?
     } else {
+        Original::of(&head).check_nodes(&kv).await?;
         AccessRestore::plan(global, &kv, &head.access).await?
+    };
+    let guard = match guard {
+        Some(guard) => Guard::check(global, &kv).await?.then_some(guard),
+        None => None,
     };
     check_limits(&kv, largest).await?;
     let (claim, access) = (totals.checksum.to_string(), access.map(Arc::new));
@@ -89,10 +94,8 @@ pub(super) async fn restore(
         None => store.claim(&head, restores, margin).await?,
     }
     let restored = async {
-        if let Some(guard) = &guard
-            && let Some(own) = guard.raise(global, &store.kv, patience).await?
-        {
-            store.kv = own;
+        if let Some(guard) = &guard {
+            store.kv = guard.raise(global, &store.kv, patience).await?;
         }
         store.fill(&input, totals.checksum).await
     };

@@ -10,8 +10,8 @@ use kv_client_core::{
 use kv_types::{AccessBackup, AccessChange, Response, RestoreMode, WriteOperation};
 
 use crate::args::Global;
-use crate::commands::access::OPEN_PEER_PORT_WARNING;
-use crate::commands::tls::{check_nodes_use_tls, nodes_require_tls};
+use crate::commands::protection::{has_open_peer_port, is_open, warn_of_open_peer_port};
+use crate::commands::tls::check_nodes_use_tls;
 use crate::failure::Failure;
 use crate::output::narrate;
 use crate::warning::Warning;
@@ -23,8 +23,8 @@ const OPEN_WARNING: &str =
 #[derive(Debug)]
 pub(crate) struct AccessRestore {
     backup: AccessBackup,
-    /// True if the cluster required TLS before the restore.
-    had_required_tls: bool,
+    /// True if any machine could join the cluster before the restore.
+    had_open_peer_port: bool,
 }
 
 impl AccessRestore {
@@ -50,7 +50,8 @@ impl AccessRestore {
         if backup.is_empty() {
             return Ok(None);
         }
-        let mut restore = Self { backup, had_required_tls: false };
+        let restore =
+            Self { backup, had_open_peer_port: has_open_peer_port(&kv.cluster().report().await) };
         restore.send(kv, RestoreMode::DryRun).await.map_err(|error| {
             // The keys would fail as well.
             if matches!(error.kind(), ErrorKind::NoSpace | ErrorKind::Unavailable) {
@@ -68,23 +69,22 @@ impl AccessRestore {
         })?;
         let existing = kv.access().backup().await.map_err(Failure::Read)?;
         restore.warn_of_conflicts(&existing);
-        restore.had_required_tls = existing.requires_tls || nodes_require_tls(kv).await;
         Ok(Some(restore))
     }
 
-    /// Like [`plan`](Self::plan), for only the revocations of certificates. A cluster that refuses them just causes a warning.
+    /// Like [`plan`](Self::plan), for only the revocations of certificates.
     pub(crate) async fn plan_revocations(
         global: &Global,
         kv: &Client,
         saved: &SavedAccess,
-    ) -> Option<Self> {
-        let planned = Self::plan(global, kv, &saved.revocations()?).await;
-        if planned.is_err() {
-            Warning::AccessNotRestored.print(
-                "the revocations cannot be restored, so revoked certificates are valid again",
-            );
-        }
-        planned.ok().flatten()
+    ) -> Result<Option<Self>, Failure> {
+        let Some(revocations) = saved.revocations() else { return Ok(None) };
+        Self::plan(global, kv, &revocations).await.map_err(|failure| {
+            let Failure::Write(error) = failure else { return failure };
+            Failure::Write(error.with_hint(
+                "revoked certificates would be valid again, so restore as an administrator, into a cluster at the newest feature level",
+            ))
+        })
     }
 
     /// Applies the backup, and returns the store's revision.
@@ -96,8 +96,8 @@ impl AccessRestore {
         }
         if self.backup.requires_tls {
             narrate("TLS is required");
-        } else if self.backup.enabled && !self.had_required_tls {
-            Warning::OpenPeerPort.print(OPEN_PEER_PORT_WARNING);
+        } else if self.backup.enabled && self.had_open_peer_port {
+            warn_of_open_peer_port();
         }
         Ok(revision)
     }
@@ -133,35 +133,36 @@ impl AccessRestore {
 
 /// Warns that a snapshot has no users, and refuses to expose keys that are known to have been protected.
 async fn check_without_users(kv: &Client, saved: &SavedAccess) -> Result<(), Failure> {
-    let is_open = is_open(kv).await?;
-    if is_open && saved.was_enabled() {
-        return Err(Failure::refused(
-            "the snapshot has no users, but its cluster required authentication and this one does not; nothing was changed",
-            "add users and run `kvctl auth enable` first, or pass --skip-users to leave the keys open to everyone",
-        ));
-    }
+    refuse_if_exposed(kv, saved, "the snapshot has no users").await?;
     Warning::AccessNotRestored
         .print("the snapshot does not include users, roles or the auth state");
-    if is_open {
+    if is_open(kv).await? {
         Warning::OpenCluster.print(OPEN_WARNING);
     }
     Ok(())
 }
 
-/// Warns if keys that were protected go into a cluster without authentication.
+/// Fails if keys that were protected would go into a cluster without authentication. `reason` says why no users come with them.
+pub(super) async fn refuse_if_exposed(
+    kv: &Client,
+    saved: &SavedAccess,
+    reason: &str,
+) -> Result<(), Failure> {
+    if saved.was_enabled() && is_open(kv).await? {
+        return Err(Failure::refused(
+            format!(
+                "{reason}, but its cluster required authentication and this one does not; nothing was changed"
+            ),
+            "add users and run `kvctl auth enable` first, or pass --skip-users to leave the keys open to everyone",
+        ));
+    }
+    Ok(())
+}
+
+/// Warns if `--skip-users` puts keys that were protected into a cluster without authentication.
 pub(crate) async fn warn_if_exposed(kv: &Client, saved: &SavedAccess) -> Result<(), Failure> {
     if saved.was_enabled() && is_open(kv).await? {
         Warning::OpenCluster.print(OPEN_WARNING);
     }
     Ok(())
-}
-
-/// Returns whether the cluster serves clients without authentication.
-pub(crate) async fn is_open(kv: &Client) -> Result<bool, Failure> {
-    match kv.access().report().await {
-        Ok(report) => Ok(!report.enabled),
-        Err(error) if error.kind() == ErrorKind::Denied => Ok(false),
-        Err(error) if error.kind() == ErrorKind::Unsupported => Ok(true),
-        Err(error) => Err(Failure::Read(error)),
-    }
 }

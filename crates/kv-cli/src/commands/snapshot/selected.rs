@@ -20,11 +20,11 @@ use kv_types::{KeyRange, KeyValue};
 use kv_units::counted;
 
 use super::restore::unchanged;
-use super::{Done, warn_if_exposed};
+use super::{Done, restore_access::refuse_if_exposed, warn_if_exposed};
 use crate::args::{Global, Prefix, RestoreOptions};
 use crate::ask;
 use crate::commands::import::is_skipped;
-use crate::commands::{builder, bytes, connect};
+use crate::commands::{builder, bytes, connect, protection::Original};
 use crate::failure::{Failure, failed};
 use crate::output::{Output, escape, narrate};
 use crate::progress::Progress;
@@ -41,7 +41,12 @@ pub(super) async fn restore(
     let prefixes = if args.all { vec![Prefix::default()] } else { args.prefixes };
     let run = Run { kv, selection: Selection::new(args.keys, prefixes), permanent: args.permanent };
     let (head, totals, plan) = run.plan(&input).await?;
-    warn_if_exposed(&run.kv, &head.access).await?;
+    if args.skip_users {
+        warn_if_exposed(&run.kv, &head.access).await?;
+    } else {
+        refuse_if_exposed(&run.kv, &head.access, "only keys of the snapshot are selected").await?;
+        Original::of(&head).check_nodes(&run.kv).await?;
+    }
     if plan.overwritten > 0 && !global.yes {
         let overwrite = format!("overwrite {}", counted(plan.overwritten, "existing key"));
         ask::ensure_interactive(&overwrite)?;

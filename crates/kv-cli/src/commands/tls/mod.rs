@@ -7,18 +7,22 @@ mod status;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use kv_client_core::{Client, NodeReport};
+use kv_client_core::{ClusterStatus, NodeReport, internals::Contact};
 use kv_net::tls::{Authority, Holder, TlsError, host_of};
-use kv_types::{NAME_BYTES_MAX, is_valid_name, reported_settings::TLS_REQUIRED};
+use kv_types::{NAME_BYTES_MAX, is_valid_name};
 use raft_core::NodeId;
 
 use super::overview::NEEDS_OPERATE;
-use super::{all_nodes_set, builder, client};
+use super::{
+    bare_builder, builder, client, protection::confirm_on_all_nodes, status::await_catch_up,
+};
 use crate::args::{Global, NodeName, Tls};
 use crate::ask;
 use crate::failure::Failure;
 use crate::output::{Output, escape, narrate};
 use crate::warning::Warning;
+
+const STILL_OPEN: &str = "TLS is required, but these nodes accept plaintext";
 
 pub(crate) async fn tls(global: &Global, args: Tls) -> Result<(), Failure> {
     match args {
@@ -29,7 +33,7 @@ pub(crate) async fn tls(global: &Global, args: Tls) -> Result<(), Failure> {
         }
         Tls::Status => status::status(global).await,
         Tls::Require => require(global).await,
-        Tls::Optional => client(global)?.access().require_tls(false).await.map_err(Failure::Write),
+        Tls::Optional => make_optional(global).await,
     }
 }
 
@@ -51,10 +55,15 @@ async fn members(global: &Global) -> Result<Vec<NodeReport>, Failure> {
     Ok(nodes)
 }
 
-/// Checks that mandatory TLS would cut off no node. Returns the clients that have recently connected without TLS.
-pub(super) async fn check_nodes_use_tls(global: &Global) -> Result<BTreeSet<String>, Failure> {
+/// Checks that mandatory TLS would cut off no node.
+pub(super) async fn check_nodes_use_tls(global: &Global) -> Result<(), Failure> {
+    plaintext_clients(&members(global).await?).map(drop)
+}
+
+/// Returns the clients that have recently connected without TLS. Fails if a node depends on plaintext.
+fn plaintext_clients(nodes: &[NodeReport]) -> Result<BTreeSet<String>, Failure> {
     let mut clients = BTreeSet::new();
-    for node in members(global).await? {
+    for node in nodes {
         let (id, details) = (node.id.unwrap_or_default(), &node.details);
         let (reason, hint) = if !details.has_certificate {
             (format!("node {id} has no certificate"), "kvctl tls node --help")
@@ -70,14 +79,10 @@ pub(super) async fn check_nodes_use_tls(global: &Global) -> Result<BTreeSet<Stri
     Ok(clients)
 }
 
-/// Returns whether all nodes refuse plaintext by their own settings.
-pub(super) async fn nodes_require_tls(kv: &Client) -> bool {
-    all_nodes_set(&kv.cluster().report().await, TLS_REQUIRED)
-}
-
 /// Makes TLS mandatory, unless that would cut off a node.
 async fn require(global: &Global) -> Result<(), Failure> {
-    let clients = check_nodes_use_tls(global).await?;
+    let nodes = members(global).await?;
+    let clients = plaintext_clients(&nodes)?;
     if !clients.is_empty() && !global.yes {
         let clients = Vec::from_iter(clients).join(", ");
         let what = format!(
@@ -87,7 +92,38 @@ async fn require(global: &Global) -> Result<(), Failure> {
         let question = format!("Without TLS within the last hour: {clients}. Refuse them?");
         ask::confirm(&question, "nothing was changed").await?;
     }
-    client(global)?.access().require_tls(true).await.map_err(Failure::Write)
+    client(global)?.access().require_tls(true).await.map_err(Failure::Write)?;
+    if global.connector.is_none() && !global.has_only_sockets() {
+        return confirm_lockout(global, &nodes).await;
+    }
+    let kv = builder(global).discover(true).connect_lazily().map_err(Failure::Read)?;
+    confirm_on_all_nodes(&kv, STILL_OPEN).await
+}
+
+/// Waits until no node responds to this client, which has no TLS.
+async fn confirm_lockout(global: &Global, nodes: &[NodeReport]) -> Result<(), Failure> {
+    let kv = bare_builder(global).endpoints(nodes.iter().map(|it| &it.client_addr));
+    let kv = kv.timeout(global.timeout).connect_lazily().map_err(Failure::Read)?;
+    let open = |status: &ClusterStatus| {
+        let direct =
+            status.nodes.iter().filter(|it| it.contact == Contact::Direct && it.status.is_ok());
+        Vec::from_iter(direct.filter_map(|it| Some(it.id?.to_string())))
+    };
+    let status = await_catch_up(&kv, kv.cluster().report().await, |it| open(it).is_empty()).await;
+    if open(&status).is_empty() {
+        return Ok(());
+    }
+    narrate(&format!("{STILL_OPEN} until they have caught up: {}", open(&status).join(", ")));
+    Err(Failure::Problem)
+}
+
+async fn make_optional(global: &Global) -> Result<(), Failure> {
+    if !global.yes {
+        ask::ensure_interactive("allow plaintext")?;
+        let question = "Allow plaintext? Any machine can then join a node that is insecure.";
+        ask::confirm(question, "nothing was changed").await?;
+    }
+    client(global)?.access().require_tls(false).await.map_err(Failure::Write)
 }
 
 /// Creates a CA or certificates, and prints their paths.

@@ -3,16 +3,14 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use kv_client_core::ClusterStatus;
 use kv_net::tls::{Certificate, Holder};
 use kv_types::revocation::{LEVEL, Revocation};
 use kv_types::{show_name, unix_ms};
 
 use crate::args::Global;
-use crate::commands::{builder, status::await_catch_up};
+use crate::commands::{builder, protection::confirm_on_all_nodes};
 use crate::failure::Failure;
 use crate::output::narrate;
-use crate::warning::Warning;
 
 pub(super) async fn revoke(
     global: &Global,
@@ -65,39 +63,32 @@ pub(super) async fn revoke(
             show_name(&user.name)
         ));
     }
-    match &certificate {
-        Some(it) if it.is_ca => Warning::CertificateStillAccepted.print("this is a CA, and the certificates that it has signed stay valid: use `kvctl tls rotate`",
-        ),
-        Some(it) if matches!(it.holder, Some(Holder::Node(_))) || !it.hosts.is_empty() => Warning::CertificateStillAccepted.print("peer ports still accept this certificate: use `kvctl tls rotate` or `tls.crl`",
-        ),
-        Some(_) => {}
+    if certificate.is_none() {
         // Certificates carry whole seconds, and a replacement may be issued right after this command.
-        None => tokio::time::sleep(Duration::from_millis(1_000 - now_ms % 1_000)).await,
+        tokio::time::sleep(Duration::from_millis(1_000 - now_ms % 1_000)).await;
     }
-    let status = kv.cluster().report().await;
-    let index = status.rules().commit_index();
-    let status = await_catch_up(&kv, status, |it| lagging(it, index).is_empty()).await;
-    let lagging = lagging(&status, index);
-    if lagging.is_empty() {
-        narrate("revoked on all nodes");
-        return Ok(());
-    }
-    narrate(&format!(
-        "the revocation is stored, but these nodes accept the certificate until they have caught up: {}",
-        lagging.join(", ")
-    ));
+    let problem = "the revocation is stored, but these nodes accept the certificate";
+    confirm_on_all_nodes(&kv, problem).await?;
+    let could_be_node = |it: &Certificate| match it.holder {
+        Some(ref holder) => matches!(holder, Holder::Node(_)),
+        None => !it.hosts.is_empty(),
+    };
+    narrate(match &certificate {
+        Some(it) if it.is_ca => {
+            "this is a CA, and the certificates that it has signed stay valid: use `kvctl tls rotate`"
+        }
+        Some(it) if could_be_node(it) => {
+            "revoked for clients, but peer ports still accept this certificate: use `kvctl tls rotate` or `tls.crl`"
+        }
+        Some(_) | None => {
+            narrate("revoked on all nodes");
+            return Ok(());
+        }
+    });
     Err(Failure::Problem)
 }
 
 fn read(file: &Path) -> Result<Certificate, Failure> {
     let hint = "give the client's certificate in PEM format, or pass --all-of USER";
     Certificate::read(file).map_err(|error| Failure::usage(error.to_string(), hint))
-}
-
-/// Returns the members that are not known to have applied the log up to `index`.
-fn lagging(status: &ClusterStatus, index: u64) -> Vec<String> {
-    let nodes = status.nodes.iter();
-    let lagging =
-        nodes.filter(|node| !node.status.as_ref().is_ok_and(|it| it.applied_index >= index));
-    lagging.filter_map(|node| Some(node.id?.to_string())).collect()
 }

@@ -25,11 +25,7 @@ pub(super) async fn status(global: &Global) -> Result<(), Failure> {
     let mut nodes = kv.cluster().status().await.map_err(Failure::Read)?.nodes;
     nodes.retain(|node| node.id.is_some());
     let mut rows: Vec<[String; 4]> = nodes.iter().map(node_row).collect();
-    rows.extend(
-        clients(&nodes)
-            .iter()
-            .map(|it| ["client".to_owned(), client_name(it), short(&it.issuer), last_seen(it)]),
-    );
+    rows.extend(clients(&nodes).iter().map(|it| client_row(&nodes, it)));
     match kv.access().report().await {
         Ok(access) => rows.extend(access.roles.iter().filter_map(|it| revocation_row(&it.name))),
         Err(error) if error.kind() == ErrorKind::Denied => {
@@ -108,6 +104,14 @@ fn node_row(node: &NodeReport) -> [String; 4] {
     };
     let issuers = list(tls.own.iter().map(|it| &it.issuer).collect());
     ["node".to_owned(), node.id.unwrap_or_default().to_string(), issuers, details]
+}
+
+fn client_row(nodes: &[NodeReport], client: &CertifiedClient) -> [String; 4] {
+    let reports = nodes.iter().map(|node| &node.details.tls);
+    let expiries = reports.flat_map(|tls| tls.clients.iter().zip(&tls.client_expiries));
+    let expires = expiries.filter(|(it, _)| *it == client).map(|(_, expires)| *expires).min();
+    let expires = expires.map(|it| format!("; valid until {}", time(it))).unwrap_or_default();
+    ["client".to_owned(), client_name(client), short(&client.issuer), last_seen(client) + &expires]
 }
 
 fn revocation_row(role: &str) -> Option<[String; 4]> {
