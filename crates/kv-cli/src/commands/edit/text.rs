@@ -40,6 +40,10 @@ pub(super) fn damage(key: &[u8], before: &[u8], after: &[u8]) -> Option<String> 
         return Some(format!("the edit has broken the JSON, at line {line}"));
     }
     let key = key.to_ascii_lowercase();
+    if key.ends_with(b".json") {
+        let error = serde_json::from_slice::<IgnoredAny>(strip_bom(after)).err()?;
+        return Some(format!("the JSON is invalid at line {}", error.line()));
+    }
     let is_named = key.ends_with(b".yaml") || key.ends_with(b".yml");
     let sample = if before.is_empty() { after } else { before };
     let is_yaml = is_named || resembles_yaml(sample) && yaml_error(before).is_none();
@@ -108,6 +112,8 @@ mod tests {
             ("k", "a: 1", "a: [", false),
             ("k", "a: [\nb: 2", "a: [\nb: 3", false),
             ("k.YML", "", "a: [", true),
+            ("new.json", "", r#"{"a": "#, true),
+            ("new.json", "", "100", false),
         ] {
             let found = damage(key.as_bytes(), before.as_bytes(), after.as_bytes());
             assert_eq!(found.is_some(), is_damaged, "{after:?}");
