@@ -7,17 +7,31 @@ use kv_types::KeyRange;
 use serde_json::{Map, Value};
 
 use crate::lines::strip_bom;
+use crate::unique;
 
 /// The fields of an object. Each is taken once, so that any remaining field can be reported as unexpected.
 #[derive(Debug)]
 pub struct Fields(Map<String, Value>);
 
 impl Fields {
-    /// Parses a JSON object. Fails for any other input.
+    /// Parses a JSON object. Fails for any other input, and if a name is repeated at any depth.
     pub fn parse(text: &[u8]) -> Result<Self, String> {
+        Self::parse_with(text, unique::parse)
+    }
+
+    /// Parses a line of a backup. Its checksum vouches for it, and no rule for input may keep it from opening.
+    pub fn parse_stored(text: &[u8]) -> Result<Self, String> {
+        Self::parse_with(text, |text| serde_json::from_slice(text))
+    }
+
+    fn parse_with(
+        text: &[u8],
+        parse: fn(&[u8]) -> serde_json::Result<Value>,
+    ) -> Result<Self, String> {
         check_size(text)?;
-        let parsed: Value = serde_json::from_slice(strip_bom(text)).map_err(|error| {
-            format!("not JSON: {}", error.to_string().replace("line 1 column", "column"))
+        let parsed = parse(strip_bom(text)).map_err(|error| {
+            let reason = error.to_string().replace("line 1 column", "column");
+            if error.is_data() { reason } else { format!("not JSON: {reason}") }
         })?;
         let Value::Object(fields) = parsed else {
             return Err(format!("expected a JSON object, not {}", type_of(&parsed)));

@@ -12,6 +12,8 @@
 mod fields;
 pub mod lines;
 mod object;
+mod unique;
 
 pub use fields::{Fields, check_size};
 pub use object::{Object, exported, item};
+pub use unique::check_names;

@@ -171,7 +171,7 @@ impl Entry {
     }
 
     pub(super) fn parse(line: &[u8]) -> Result<Self, String> {
-        let mut line = Fields::parse(line)?;
+        let mut line = Fields::parse_stored(line)?;
         let key = line.required("key", Fields::bytes)?;
         let revision = line.required("mod_revision", Fields::number)?;
         let now = if line.flag("deleted")? {
@@ -297,7 +297,7 @@ impl Segment {
                 decrypted => decrypted?,
             }
         }
-        let access = file.next(|line| SavedAccess::read(&mut Fields::parse(line)?))?;
+        let access = file.next(|line| SavedAccess::read(&mut Fields::parse_stored(line)?))?;
         Ok(Self {
             header,
             access: access.filter(|it| *it != SavedAccess::Unknown),

@@ -295,7 +295,7 @@ impl Reader {
     /// Reads a line. The inner error describes invalid content.
     fn line(&mut self) -> Result<Result<Fields, String>, BackupError> {
         Ok(match self.lines.next(&mut self.buffer) {
-            Ok(Found::Line) => Fields::parse(&self.buffer),
+            Ok(Found::Line) => Fields::parse_stored(&self.buffer),
             Ok(Found::TooLong) => Err(format!("longer than {LINE_BYTES_MAX} bytes")),
             Ok(Found::End) => Err("the file is truncated: its last line is missing".to_owned()),
             Err(error) => Err(self.unreadable(error)?),

@@ -456,6 +456,7 @@ mod tests {
                 "\"then\" 1: unexpected field",
             ),
             (r#"{"otherwise":7}"#, "\"otherwise\" must be a list, not a number"),
+            (r#"{"when":[{"key":"k","absent":true}],"when":[]}"#, "\"when\" is given twice"),
             (r#"{"than":[]}"#, "unexpected field \"than\""),
         ] {
             let error = json(text).unwrap_err();

@@ -82,8 +82,9 @@ impl Wanted {
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let wanted: Self = serde_json::from_str(text.trim_start_matches('\u{feff}'))
-            .map_err(|error| without_value(&error))?;
+        let text = text.trim_start_matches('\u{feff}');
+        let wanted: Self = serde_json::from_str(text).map_err(|error| without_value(&error))?;
+        kv_jsonl::check_names(text.as_bytes())?;
         if let Some(to) = wanted.restore.as_ref().and_then(|it| it.to.as_deref()) {
             nonzero_point(to).map_err(|problem| format!("restore.to: {problem}"))?;
         }
@@ -140,6 +141,8 @@ mod tests {
             (r#"{"users": {"a": "hunter2"}}"#, "invalid type: string, expected"),
             (r#"{"roles": {"a": {"write": [""]}}}"#, "the role a has an empty prefix"),
             (r#"{"roles": {"a": {}}}"#, "no user has the role root"),
+            (r#"{"roles": {"a": {}, "a": {"admin": true}}}"#, "\"a\" is given twice"),
+            (r#"{"users": {"a": {}, "a": {"roles": ["root"]}}}"#, "\"a\" is given twice"),
             (r#"{"roles": {"reader": {}}}"#, "the role reader is built in"),
             (r#"{"restore": {"from": "a", "to": "0"}}"#, "restore.to: revisions start at 1"),
         ] {

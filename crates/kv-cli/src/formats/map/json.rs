@@ -52,6 +52,10 @@ fn value(text: Vec<u8>, keeps_json: bool) -> Value {
         Err(_) if text.starts_with(b"\"") || !is_json() => {
             Value::Invalid { problem: "is not JSON in UTF-8", fix: "correct it" }
         }
+        Err(_) if kv_jsonl::check_names(&text).is_err() => Value::Invalid {
+            problem: "has an object with a name twice",
+            fix: "remove one of the two",
+        },
         Err(_) if text == b"null" => Value::Null { problem: "is null" },
         Err(_) if keeps_json => Value::Text(text.into()),
         Err(_) if text.starts_with(b"[") => Value::List(compact(text).into()),

@@ -49,6 +49,13 @@ fn json_values_keeps_each_top_level_value_whole() {
 }
 
 #[test]
+fn value_in_json_may_not_repeat_a_name() {
+    check("- --json-values", r#"{"key":"a","value":{"x":1,"x":2}}"#, &[], &["given twice"]);
+    check("- --json-values", r#"{"a":{"x":1,"x":2}}"#, &[], &["a name twice"]);
+    check("- --lists json", r#"{"a":[{"x":1,"x":2}]}"#, &[], &["a name twice"]);
+}
+
+#[test]
 fn configuration_is_not_mistaken_for_an_export() {
     check("-", r#"{"header":{"title":"a"}}"#, &["header/title=a"], &[]);
     check(

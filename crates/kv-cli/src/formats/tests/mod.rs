@@ -182,6 +182,7 @@ fn invalid_json_lines_have_a_reason() {
         (br#"{"key":"a"}"#, "missing \"value\""),
         (br#"{"value":"a"}"#, "missing \"key\""),
         (br#"{"key":"","value":"a"}"#, "\"key\" is empty"),
+        (br#"{"key":"a","key":"b","value":""}"#, "\"key\" is given twice"),
         (br#"{"key":"#, "not JSON"),
         (b"{\"key\":\"caf\xe9\"}", "not UTF-8"),
         (b"A 1", "not JSON…kvctl import --help"),
