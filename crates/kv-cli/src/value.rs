@@ -4,7 +4,6 @@ use std::io::{self, IsTerminal as _};
 
 use kv_diff::Row;
 use kv_kubernetes::{Object, Secrets};
-use serde::Deserialize;
 
 use crate::args::{Format, Global, ShowValues};
 use crate::output::{cell, escape, sanitize, sanitize_bytes};
@@ -26,8 +25,6 @@ pub(crate) enum Shown<'a> {
     Bytes(&'a [u8]),
     /// A Kubernetes object, with the bytes that encode it.
     Object(Object<'a>, &'a [u8], Secrets),
-    /// The name of a Secret that the API server has not encoded, such as the output of `kubectl get -o json`.
-    Manifest(String),
 }
 
 impl View {
@@ -55,13 +52,12 @@ impl View {
     }
 
     pub(crate) fn show(self, value: &[u8]) -> Shown<'_> {
-        match (self, Object::of(value)) {
-            (Self::Hidden, _) => Shown::Nothing,
-            (Self::Person(secrets), Some(object)) => Shown::Object(object, value, secrets),
-            (Self::Person(Secrets::Masked), None) if let Some(name) = secret_manifest(value) => {
-                Shown::Manifest(name)
+        match self {
+            Self::Hidden => Shown::Nothing,
+            Self::Person(secrets) if let Some(object) = Object::of(value) => {
+                Shown::Object(object, value, secrets)
             }
-            (Self::Person(_) | Self::Exact, _) => Shown::Bytes(value),
+            Self::Person(_) | Self::Exact => Shown::Bytes(value),
         }
     }
 }
@@ -72,7 +68,7 @@ impl<'a> Shown<'a> {
         match *self {
             Self::Object(object, _, Secrets::Masked) if object.is_secret() => None,
             Self::Bytes(bytes) | Self::Object(_, bytes, _) => Some(bytes),
-            Self::Nothing | Self::Manifest(_) => None,
+            Self::Nothing => None,
         }
     }
 
@@ -80,7 +76,6 @@ impl<'a> Shown<'a> {
     pub(crate) fn name(&self) -> Option<String> {
         match self {
             Self::Object(object, ..) => Some(object.summary()),
-            Self::Manifest(name) => Some(name.clone()),
             Self::Nothing | Self::Bytes(_) => None,
         }
     }
@@ -102,7 +97,6 @@ impl<'a> Shown<'a> {
             Self::Nothing => String::new(),
             Self::Bytes(bytes) => sanitize_bytes(bytes),
             Self::Object(object, _, secrets) => sanitize(&object.text(*secrets)).into_owned(),
-            Self::Manifest(name) => format!("{}, masked; --show-secrets shows it", sanitize(name)),
         }
     }
 
@@ -115,34 +109,13 @@ impl<'a> Shown<'a> {
                 secrets = of_object;
                 Some(bytes)
             }
-            Self::Nothing | Self::Manifest(_) => None,
+            Self::Nothing => None,
         });
         match values {
             [old @ Some(_), new @ Some(_)] => kv_diff::compare(old, new, secrets),
             _ => Vec::new(),
         }
     }
-}
-
-/// Returns the name of a Secret in JSON, whatever its spacing and the order of its fields.
-fn secret_manifest(value: &[u8]) -> Option<String> {
-    #[derive(Deserialize)]
-    #[serde(rename_all = "camelCase")]
-    struct Manifest {
-        api_version: String,
-        kind: String,
-        #[serde(default)]
-        metadata: Metadata,
-    }
-    #[derive(Deserialize, Default)]
-    #[serde(default)]
-    struct Metadata {
-        namespace: String,
-        name: String,
-    }
-    let Manifest { api_version, kind, metadata } = serde_json::from_slice(value).ok()?;
-    let path = format!("{}/{}", metadata.namespace, metadata.name);
-    (api_version == "v1" && kind == "Secret").then(|| format!("Secret {}", path.trim_prefix('/')))
 }
 
 #[cfg(test)]

@@ -27,8 +27,10 @@ pub fn is_being_deleted(value: &[u8]) -> Option<bool> {
                 wire::bytes(fields, METADATA).and_then(|it| wire::bytes(it, DELETION_TIMESTAMP));
             time.is_some_and(|time| !time.is_empty())
         }
-        Some(Stored::JsonSecret(_)) | None => serde_json::from_slice::<Json>(value)
-            .is_ok_and(|object| object.metadata.deletion_timestamp.is_some()),
+        Some(Stored::JsonSecret(_) | Stored::YamlSecret(_)) | None => {
+            serde_json::from_slice::<Json>(value)
+                .is_ok_and(|object| object.metadata.deletion_timestamp.is_some())
+        }
     })
 }
 

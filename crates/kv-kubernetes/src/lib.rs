@@ -1,7 +1,7 @@
 //! Makes the objects that kube-apiserver stores readable, for `kvctl` and the web console.
 //!
 //! A stored object is `k8s\0`, followed by a protobuf envelope with its kind and its encoded fields. With encryption at rest, it
-//! starts with `k8s:enc:` instead. Objects that are stored as JSON need no help, except to mask a Secret.
+//! starts with `k8s:enc:` instead. Objects that are stored as JSON need no help, except to mask a Secret. A manifest of one is masked too.
 //!
 //! The results contain text from the store, which the caller must escape.
 //!
@@ -11,6 +11,7 @@
 
 mod decode;
 mod deletion;
+mod manifest;
 mod schema;
 #[cfg(test)]
 mod tests;
@@ -22,7 +23,7 @@ use serde_json::Value;
 pub use self::deletion::{Deletion, is_being_deleted};
 pub use self::tree::{Node, Secrets};
 
-/// A value that Kubernetes has stored.
+/// A value that Kubernetes has stored, or the manifest of a Secret.
 #[derive(Clone, Copy, Debug)]
 pub struct Object<'a>(Stored<'a>);
 
@@ -30,11 +31,12 @@ pub struct Object<'a>(Stored<'a>);
 enum Stored<'a> {
     Plain { api_version: &'a str, kind: &'a str, fields: &'a [u8] },
     JsonSecret(&'a [u8]),
+    YamlSecret(&'a str),
     Encrypted { provider: &'a str, key: &'a str, bytes: usize },
 }
 
 impl<'a> Object<'a> {
-    /// Returns the object in a value, if that is one. Reads only the envelope.
+    /// Returns the object in a value, if that is one. Decodes none of its data.
     #[must_use]
     pub fn of(value: &'a [u8]) -> Option<Self> {
         if let Some(rest) = value.strip_prefix(b"k8s:enc:") {
@@ -48,13 +50,23 @@ impl<'a> Object<'a> {
         if value.starts_with(br#"{"kind":"Secret","apiVersion":"v1","#) {
             return Some(Self(Stored::JsonSecret(value)));
         }
-        let envelope = value.strip_prefix(b"k8s\0")?;
+        let Some(envelope) = value.strip_prefix(b"k8s\0") else { return Self::of_manifest(value) };
         let (names, fields) = (wire::bytes(envelope, 1)?, wire::bytes(envelope, 2)?);
         Some(Self(Stored::Plain {
             api_version: wire::text(names, 1)?,
             kind: wire::text(names, 2)?,
             fields,
         }))
+    }
+
+    fn of_manifest(value: &'a [u8]) -> Option<Self> {
+        // The search spares almost every value the parser.
+        let text = str::from_utf8(value).ok().filter(|it| it.contains("Secret"))?;
+        let text = text.trim_start_matches('\u{feff}');
+        if manifest::is_json_secret(text) {
+            return Some(Self(Stored::JsonSecret(text.as_bytes())));
+        }
+        manifest::is_yaml_secret(text).then_some(Self(Stored::YamlSecret(text)))
     }
 
     /// Returns the kind and the name, such as `Pod default/web`.
@@ -64,6 +76,10 @@ impl<'a> Object<'a> {
         let (kind, names) = match self.0 {
             Stored::Encrypted { provider, key, bytes } => {
                 return format!("encrypted by Kubernetes ({provider}, key {key}, {bytes} bytes)");
+            }
+            Stored::YamlSecret(_) => return "Secret in YAML".to_owned(),
+            Stored::JsonSecret(_) if json.get("kind").is_some_and(|it| it == "List") => {
+                return "List with a Secret".to_owned();
             }
             Stored::Plain { kind, fields, .. } => {
                 let metadata = wire::bytes(fields, 1).unwrap_or_default();
@@ -86,6 +102,10 @@ impl<'a> Object<'a> {
         match (self.tree(&self.json()), self.0) {
             (Some(tree), _) => tree.text(secrets),
             (None, Stored::Encrypted { .. }) => self.summary(),
+            (None, Stored::YamlSecret(text)) => match secrets {
+                Secrets::Masked => format!("{} ({} bytes, masked)", self.summary(), text.len()),
+                Secrets::Shown => text.to_owned(),
+            },
             (None, Stored::Plain { .. } | Stored::JsonSecret(_)) => {
                 format!("{}, which is damaged or too complex to show", self.summary())
             }
@@ -95,7 +115,10 @@ impl<'a> Object<'a> {
     /// Returns whether the object is a Secret that is not encrypted.
     #[must_use]
     pub fn is_secret(self) -> bool {
-        matches!(self.0, Stored::Plain { kind: "Secret", .. } | Stored::JsonSecret(_))
+        matches!(
+            self.0,
+            Stored::Plain { kind: "Secret", .. } | Stored::JsonSecret(_) | Stored::YamlSecret(_)
+        )
     }
 
     /// Returns whether Kubernetes has encrypted the object.
@@ -104,7 +127,7 @@ impl<'a> Object<'a> {
         matches!(self.0, Stored::Encrypted { .. })
     }
 
-    /// Calls `read` with the decoded fields, unless the object is encrypted, damaged or too complex.
+    /// Calls `read` with the decoded fields, unless the object is encrypted, in YAML, damaged or too complex.
     pub fn with_tree(self, read: impl FnOnce(&Node<'_>)) {
         let json = self.json();
         if let Some(tree) = self.tree(&json) {
@@ -116,7 +139,7 @@ impl<'a> Object<'a> {
     fn json(self) -> Value {
         match self.0 {
             Stored::JsonSecret(text) => serde_json::from_slice(text).unwrap_or_default(),
-            Stored::Plain { .. } | Stored::Encrypted { .. } => Value::Null,
+            Stored::Plain { .. } | Stored::YamlSecret(_) | Stored::Encrypted { .. } => Value::Null,
         }
     }
 
@@ -126,7 +149,7 @@ impl<'a> Object<'a> {
                 decode::object(api_version, kind, fields)
             }
             Stored::JsonSecret(_) => decode::json_secret(json),
-            Stored::Encrypted { .. } => None,
+            Stored::YamlSecret(_) | Stored::Encrypted { .. } => None,
         }
     }
 }

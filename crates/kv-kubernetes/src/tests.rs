@@ -128,6 +128,24 @@ fn secrets_in_json_are_masked() {
 }
 
 #[test]
+fn manifests_of_secrets_are_masked() {
+    let json = r#"{ "apiVersion": "v1", "data": {"a": "c2VjcmV0"}, "kind": "Secret", "metadata": {"name": "db"} }"#;
+    let list = format!(r#"{{"apiVersion": "v1", "items": [{json}], "kind": "List"}}"#);
+    let yaml = "---\r\napiVersion: v1\r\ndata:\r\n  a: c2VjcmV0\r\nkind: 'Secret' # db\r\n";
+    for (manifest, summary) in
+        [(json, "Secret db"), (&list, "List with a Secret"), (yaml, "Secret in YAML")]
+    {
+        let object = Object::of(manifest.as_bytes()).unwrap();
+        assert_eq!((object.is_secret(), &*object.summary()), (true, summary));
+        assert!(!object.text(Secrets::Masked).contains("c2Vj"), "{manifest}");
+        assert!(object.text(Secrets::Shown).contains("c2VjcmV0"), "{manifest}");
+    }
+    for other in [r#"{"kind": "Secret"}"#, "apiVersion: v1\nkind: Pod\nref:\n  kind: Secret\n"] {
+        assert!(Object::of(other.as_bytes()).is_none(), "{other}");
+    }
+}
+
+#[test]
 fn encrypted_values_are_labelled() {
     let value = b"k8s:enc:aescbc:v1:key1:\xff:\0";
     assert_eq!(text(value, Secrets::Shown), "encrypted by Kubernetes (aescbc, key key1, 26 bytes)");
