@@ -2,7 +2,7 @@
 
 use std::io;
 
-use kv_jsonl::{Object, item};
+use kv_jsonl::Object;
 use kv_types::KeyValue;
 
 use crate::args::{Format, Global, ShowValues};
@@ -45,8 +45,7 @@ impl<'a> Preview<'a> {
                     }
                     object = object.with("lease", lease);
                 }
-                let current =
-                    current.map(|it| item(it, self.view.show(&it.value).bytes().is_none()));
+                let current = current.map(|it| self.view.item(it));
                 self.output.line(&object.with_object("current", current).to_line())
             }
             Format::Plain | Format::Raw if self.view == View::Hidden => {

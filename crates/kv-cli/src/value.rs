@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal as _};
 
 use kv_diff::Row;
 use kv_kubernetes::{Object, Secrets};
+use kv_types::KeyValue;
 
 use crate::args::{Format, Global, ShowValues};
 use crate::output::{cell, escape, sanitize, sanitize_bytes};
@@ -30,11 +31,8 @@ pub(crate) enum Shown<'a> {
 impl View {
     /// Returns the view of the values that a command was asked to print.
     pub(crate) fn of_results(global: &Global, format: Format) -> Self {
-        match format {
-            Format::Table => Self::person(global),
-            Format::Plain if io::stdout().is_terminal() => Self::person(global),
-            Format::Plain | Format::Json | Format::Raw => Self::Exact,
-        }
+        let is_read = format == Format::Table || io::stdout().is_terminal();
+        if is_read { Self::person(global) } else { Self::Exact }
     }
 
     /// Returns the view of the values that a command mentions on `stream`, as in a preview.
@@ -49,6 +47,18 @@ impl View {
 
     const fn person(global: &Global) -> Self {
         Self::Person(if global.show_secrets { Secrets::Shown } else { Secrets::Masked })
+    }
+
+    /// Returns a key in JSON. A masked Secret has `"masked":true` in place of its value.
+    pub(crate) fn item(self, found: &KeyValue) -> kv_jsonl::Object {
+        let is_masked = self.masks(&found.value);
+        let item = kv_jsonl::item(found, is_masked || self == Self::Hidden);
+        if is_masked { item.with("masked", true) } else { item }
+    }
+
+    /// Returns whether a value is a Secret that may not be printed as it is stored.
+    pub(crate) fn masks(self, value: &[u8]) -> bool {
+        self == Self::Person(Secrets::Masked) && kv_diff::is_secret(value)
     }
 
     pub(crate) fn show(self, value: &[u8]) -> Shown<'_> {

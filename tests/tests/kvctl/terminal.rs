@@ -355,6 +355,18 @@ async fn kubernetes_secret_is_masked_on_a_terminal_and_intact_in_a_pipe() {
         let masked = on_terminal(line).await;
         assert!(masked.contains("Secret") && !masked.contains("hunter"), "{masked}");
     }
+    let hidden = ["hunter", "aHVudGVy", "value"];
+    for line in ["get s", "range", "log s", "diff 2", "put s x --if-absent"] {
+        let masked = on_terminal(&format!("{line} -o json")).await;
+        assert!(masked.contains(r#""masked":true"#), "{line}: {masked}");
+        assert!(!hidden.iter().any(|it| masked.contains(it)), "{line}: {masked}");
+    }
+    assert!(!on_terminal("get s -o raw").await.contains("hunter"));
+    for line in ["export", "export --format yaml"] {
+        assert_eq!(on_terminal(line).await, "");
+        assert_ne!(on_terminal(&format!("{line} --show-secrets")).await, "");
+        assert!(kvctl(line).output().await.unwrap().status.success());
+    }
     let piped = kvctl("get s").output().await.unwrap().stdout;
     assert_eq!(piped, [tests::kubernetes_secret("hunter22"), b"\n".to_vec()].concat());
 }

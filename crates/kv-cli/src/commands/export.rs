@@ -17,6 +17,7 @@ use crate::failure::Failure;
 use crate::formats::{self, Stop, to_yaml::Tree};
 use crate::output::{Output, escape, narrate};
 use crate::progress::{Progress, SHOWN_EVERY};
+use crate::value::View;
 
 const YAML_HINT: &str = "choose another prefix, or omit --format: JSON lines hold any keys";
 
@@ -29,6 +30,7 @@ pub(crate) async fn export(global: &Global, args: Export) -> Result<(), Failure>
     }
     let mut yaml = (args.format == ExportFormat::Yaml).then(|| Yaml::new(&args)).transpose()?;
     let mut output = Output::with_format(Format::Json);
+    let view = View::of_results(global, output.format());
     let kv = client(global)?;
     let mut operation =
         kv.range(prefix_range(args.prefix.as_ref())).consistency(consistency(&args.stale));
@@ -40,6 +42,13 @@ pub(crate) async fn export(global: &Global, args: Export) -> Result<(), Failure>
     let (mut count, mut skipped) = (0_u64, 0);
     while let Some(found) = items.next().await {
         let found = found.map_err(Failure::Read)?;
+        // With a mask in place of the value, the output would pass for a complete export.
+        if view.masks(&found.value) {
+            return Err(Failure::usage(
+                format!("refusing to print the Secret {} on a terminal", escape(&found.key)),
+                "redirect the output to a file, or pass --show-secrets",
+            ));
+        }
         match &mut yaml {
             None => output.line(&exported(&found).to_line())?,
             Some(_) if is_skipped(&found.key, found.lease != 0, false) => skipped += 1,

@@ -8,7 +8,7 @@ use kv_client_core::{
     Client, Conditional, Deleted, Error, ErrorKind, VALUE_BYTES_MAX, Written,
     internals::{bytes_text, read_together, value_too_large},
 };
-use kv_jsonl::{Object, item};
+use kv_jsonl::Object;
 use kv_types::KeyValue;
 use kv_units::counted;
 
@@ -99,11 +99,14 @@ pub(super) fn print_conditional(
     match done {
         Conditional::Applied(written) => print_written(global, output, &written, previous),
         Conditional::Refused { current, .. } => {
-            print_refused(
-                output,
-                View::of_mentions(global, values, &io::stderr()),
-                current.as_ref(),
-            )?;
+            let view = match output.format() {
+                // A program needs the value for its next attempt.
+                Format::Json => View::of_results(global, Format::Json),
+                Format::Table | Format::Plain | Format::Raw => {
+                    View::of_mentions(global, values, &io::stderr())
+                }
+            };
+            print_refused(output, view, current.as_ref())?;
             Err(Failure::No)
         }
     }
@@ -120,7 +123,7 @@ fn print_written(
         Format::Json => {
             let object = Object::new().with("revision", written.revision);
             let object = if previous {
-                object.with_object("previous", written.previous.as_ref().map(|it| item(it, false)))
+                object.with_object("previous", written.previous.as_ref().map(|it| view.item(it)))
             } else {
                 object
             };
@@ -155,7 +158,7 @@ fn print_refused(
     if output.format() == Format::Json {
         let object = Object::new()
             .with("applied", false)
-            .with_object("current", current.map(|it| item(it, false)));
+            .with_object("current", current.map(|it| view.item(it)));
         output.line(&object.to_line())?;
         return output.flush();
     }
@@ -213,9 +216,10 @@ pub(crate) async fn get(global: &Global, get: &Get) -> Result<(), Failure> {
             output.bytes(&found.value)?;
             output.bytes(b"\n")?;
         }
+        Format::Raw if view.masks(&found.value) => output.line(&view.show(&found.value).text())?,
         Format::Raw => output.bytes(&found.value)?,
         Format::Json => {
-            output.line(&item(&found, false).with("revision", revision).to_line())?;
+            output.line(&view.item(&found).with("revision", revision).to_line())?;
         }
         Format::Table => output.table(&range::HEADER, vec![range::row(view, &found)])?,
     }
@@ -248,7 +252,7 @@ fn print_several(
     let view = View::of_results(global, output.format());
     match output.format() {
         Format::Json => {
-            found.map(|it| item(it, false).to_line()).try_for_each(|it| output.line(&it))?
+            found.map(|it| view.item(it).to_line()).try_for_each(|it| output.line(&it))?
         }
         Format::Plain | Format::Raw => {
             found.map(|it| range::plain(view, it)).try_for_each(|it| output.line(&it))?

@@ -76,7 +76,8 @@ pub(crate) async fn range(global: &Global, args: Range) -> Result<(), Failure> {
             progress.show(0, count, "keys");
         }
         match output.format() {
-            Format::Json => output.line(&item(&found, args.keys_only).to_line())?,
+            Format::Json if args.keys_only => output.line(&item(&found, true).to_line())?,
+            Format::Json => output.line(&view.item(&found).to_line())?,
             Format::Plain | Format::Raw if args.keys_only => output.line(&escape(&found.key))?,
             Format::Plain | Format::Raw => output.line(&plain(view, &found))?,
             Format::Table => {

@@ -10,7 +10,7 @@ use kv_client_core::{
         either, get, key, put, range,
     },
 };
-use kv_jsonl::{Fields, Object, item, lines::strip_bom};
+use kv_jsonl::{Fields, Object, lines::strip_bom};
 use kv_types::{Compare, KeyRange};
 
 use super::client;
@@ -50,7 +50,7 @@ pub(crate) async fn txn(global: &Global, file: Option<PathBuf>) -> Result<(), Fa
     let done = transaction.commit().await.map_err(Failure::Write)?;
     let view = View::of_results(global, output.format());
     match output.format() {
-        Format::Json => output.line(&committed(&done).to_line())?,
+        Format::Json => output.line(&committed(view, &done).to_line())?,
         // Only the table format truncates values.
         Format::Plain | Format::Raw => print(&mut output, &done, &|it| view.show(it).field())?,
         Format::Table => print(&mut output, &done, &|it| view.show(it).cell())?,
@@ -70,19 +70,19 @@ fn read(file: Option<PathBuf>) -> Result<Vec<u8>, Failure> {
     read.map(|_bytes| text).map_err(|error| Failure::io(name, error))
 }
 
-fn committed(done: &Committed) -> Object {
+fn committed(view: View, done: &Committed) -> Object {
     let results = done.results.iter().map(|result| match result {
         OperationResult::Written(written) => Object::new()
             .with("revision", written.revision)
-            .with_object("previous", written.previous.as_ref().map(|it| item(it, false))),
+            .with_object("previous", written.previous.as_ref().map(|it| view.item(it))),
         OperationResult::Deleted(deleted) => {
             Object::new().with("revision", deleted.revision).with("deleted", deleted.count)
         }
         OperationResult::Found(found) => {
-            Object::new().with_object("found", found.as_ref().map(|it| item(it, false)))
+            Object::new().with_object("found", found.as_ref().map(|it| view.item(it)))
         }
         OperationResult::Page(page) => {
-            let items = page.items.iter().map(|it| item(it, false)).collect();
+            let items = page.items.iter().map(|it| view.item(it)).collect();
             let object = Object::new().with_list("items", items);
             match &page.next {
                 Some(next) => object.with_object("next", Some(continuation(next))),
@@ -90,7 +90,7 @@ fn committed(done: &Committed) -> Object {
             }
         }
         OperationResult::Count(count) => Object::new().with("count", *count),
-        OperationResult::Transaction(nested) => committed(nested),
+        OperationResult::Transaction(nested) => committed(view, nested),
     });
     Object::new()
         .with("succeeded", done.succeeded)

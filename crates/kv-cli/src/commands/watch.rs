@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use futures::{StreamExt as _, future::OptionFuture};
 use kv_client_core::{WatchEvent, internals::Point, only};
-use kv_jsonl::{Object, item};
+use kv_jsonl::Object;
 use kv_types::{Change, KeyValue};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
@@ -123,7 +123,7 @@ pub(super) fn print_change(
     previous: bool,
 ) -> Result<(), Failure> {
     output.line(&match output.format() {
-        Format::Json => change_object(change, previous).to_line(),
+        Format::Json => change_object(view, change, previous).to_line(),
         Format::Plain | Format::Raw | Format::Table => change_line(view, change, previous),
     })
 }
@@ -132,17 +132,17 @@ pub(super) const fn kind_of(change: &Change) -> &'static str {
     if change.now.is_some() { "put" } else { "delete" }
 }
 
-pub(super) fn change_object(change: &Change, previous: bool) -> Object {
+pub(super) fn change_object(view: View, change: &Change, previous: bool) -> Object {
     let object = Object::new().with("type", kind_of(change));
     let object = match &change.now {
-        Some(now) => object.and(item(now, false)),
+        Some(now) => object.and(view.item(now)),
         None => object.with_bytes("key", &change.key).with("mod_revision", change.revision),
     };
     let object = object.with("revision", change.revision);
     if !previous {
         return object;
     }
-    object.with_object("previous", change.previous.as_ref().map(|before| item(before, false)))
+    object.with_object("previous", change.previous.as_ref().map(|before| view.item(before)))
 }
 
 pub(super) fn change_line(view: View, change: &Change, previous: bool) -> String {

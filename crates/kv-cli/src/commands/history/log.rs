@@ -138,7 +138,8 @@ impl Printer {
         let name = user.as_ref().map_or_else(dash, |user| escape(user.as_bytes()));
         match self.output.format() {
             Format::Json => {
-                let object = change_object(change, false).with("time", time.map(format_utc));
+                let object =
+                    change_object(self.view, change, false).with("time", time.map(format_utc));
                 self.output.line(&object.with("user", user).to_line())
             }
             Format::Plain | Format::Raw if self.is_long => {
