@@ -41,8 +41,10 @@ impl View {
         option: ShowValues,
         stream: &impl io::IsTerminal,
     ) -> Self {
-        let is_shown = option.show_values || global.show_secrets || stream.is_terminal();
-        if is_shown { Self::person(global) } else { Self::Hidden }
+        // Jobs often have a pseudo-terminal, but nobody reviews what --yes confirms.
+        let is_reviewed = stream.is_terminal() && !global.yes;
+        let is_shown = option.show_values || global.show_secrets || is_reviewed;
+        if is_shown && !option.hide_values { Self::person(global) } else { Self::Hidden }
     }
 
     const fn person(global: &Global) -> Self {

@@ -384,3 +384,22 @@ async fn changes_keep_their_key_and_their_difference_on_a_narrow_terminal() {
         assert!([&*key, "crimson", "teal"].iter().all(|it| output.contains(it)), "{output}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_on_a_pseudo_terminal_logs_no_value() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
+    let cluster = TestCluster::start(1).await.unwrap();
+    for (number, (options, is_shown)) in (1..).zip([
+        ("--yes", false),
+        ("--yes --hide-values", false),
+        ("--yes --show-values", true),
+        ("--dry-run", true),
+        ("--dry-run --hide-values", false),
+    ]) {
+        let job =
+            format!(r#"echo A=hunter{number} | "$KVCTL" apply - --prefix app/ {options}; true"#);
+        let log = run_script(&cluster, &job, "").await;
+        assert!(log.contains("app/A"), "{options}: {log}");
+        assert_eq!(log.contains("hunter"), is_shown, "{options}: {log}");
+    }
+}

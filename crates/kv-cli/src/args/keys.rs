@@ -54,9 +54,12 @@ pub(crate) struct Put {
 
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub(crate) struct ShowValues {
-    /// Show values in previews and messages even if those do not go to a terminal.
+    /// Show values in previews and messages even with --yes, or without a terminal.
     #[arg(long)]
     pub(crate) show_values: bool,
+    /// Leave values out of previews and messages even on a terminal.
+    #[arg(long, conflicts_with = "show_values")]
+    pub(crate) hide_values: bool,
 }
 
 #[derive(Args, Debug)]

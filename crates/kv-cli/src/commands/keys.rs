@@ -100,6 +100,7 @@ pub(super) fn print_conditional(
         Conditional::Applied(written) => print_written(global, output, &written, previous),
         Conditional::Refused { current, .. } => {
             let view = match output.format() {
+                _ if values.hide_values => View::Hidden,
                 // A program needs the value for its next attempt.
                 Format::Json => View::of_results(global, Format::Json),
                 Format::Table | Format::Plain | Format::Raw => {
