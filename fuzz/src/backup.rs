@@ -5,7 +5,7 @@
 use std::{fs, path::Path, sync::Arc};
 
 use kv_backup::{
-    BackupError, Keys, Observer, Progress,
+    BackupError, Caveat, Keys, Observer, Progress,
     continuous::{Catalog, Destination, Period, Target, rebuild, verify},
     snapshot::{Reader, read_all},
 };
@@ -24,6 +24,8 @@ struct Silent;
 
 impl Observer for Silent {
     fn note(&self, _message: &str) {}
+
+    fn warn(&self, _caveat: Caveat, _message: &str) {}
 
     fn progress(&self, _total: Option<u64>) -> Box<dyn Progress> {
         Box::new(Self)

@@ -26,6 +26,6 @@ pub use error::BackupError;
 pub use files::{blocking, directory};
 pub use keys::{Encrypting, Keys};
 pub use lease_ttls::lease_ttls;
-pub use observer::{Observer, Progress};
+pub use observer::{Caveat, Observer, Progress};
 pub use slot::{Slot, slot_name};
 pub use spill_map::{Spill, SpillMap};

@@ -8,11 +8,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use kv_backup::Observer;
+use kv_backup::{Caveat, Observer};
 use tokio::time::timeout;
 
 use crate::output::{moves_cursor, narrate, sanitize, set_progress_bar};
-use crate::warning::{LABEL, Warning};
+use crate::warning::Warning;
 
 /// The number of keys between progress updates.
 pub(crate) const SHOWN_EVERY: u64 = 4096;
@@ -102,10 +102,24 @@ pub(crate) fn terminal() -> Arc<dyn Observer> {
 
 impl Observer for Terminal {
     fn note(&self, message: &str) {
-        match message.strip_prefix(LABEL) {
-            Some(text) => Warning::Backup.print(text),
-            None => narrate(message),
-        }
+        narrate(message);
+    }
+
+    fn warn(&self, caveat: Caveat, message: &str) {
+        let warning = match caveat {
+            Caveat::Damage => Warning::BackupDamage,
+            Caveat::Retry => Warning::BackupRetry,
+            Caveat::Gap => Warning::BackupGap,
+            Caveat::EmptyDestination => Warning::EmptyDestination,
+            Caveat::UnknownRetention => Warning::UnknownRetention,
+            Caveat::EarlierEncryption => Warning::EarlierEncryption,
+            Caveat::Clocks => Warning::BackupClocks,
+            Caveat::UnheldHistory => Warning::UnheldHistory,
+            Caveat::EarlierAccess => Warning::EarlierAccess,
+            Caveat::OmittedUsers => Warning::OmittedUsers,
+            Caveat::UncertainAccess => Warning::UncertainAccess,
+        };
+        warning.print(message);
     }
 
     fn progress(&self, total: Option<u64>) -> Box<dyn kv_backup::Progress> {

@@ -63,8 +63,30 @@ pub(crate) enum Warning {
     EtcdSource,
     /// A cut-over has no process to lift its fence.
     NoWatchdog,
-    /// A backup has a gap, or its engine works around a failure.
-    Backup,
+    /// A file of a backup is damaged or missing, and another one stands in.
+    BackupDamage,
+    /// A step of a running backup has failed, and is retried.
+    BackupRetry,
+    /// Changes were lost before they were saved.
+    BackupGap,
+    /// A new backup begins, although the cluster knows one under another name.
+    EmptyDestination,
+    /// The retention period of a backup is unknown.
+    UnknownRetention,
+    /// The existing files of a backup are encrypted to another key, or not at all.
+    EarlierEncryption,
+    /// A wrong or missing time blurs which revisions a time selects.
+    BackupClocks,
+    /// The cluster holds no history for a backup.
+    UnheldHistory,
+    /// A restore brings back users or certificates that were withdrawn later.
+    EarlierAccess,
+    /// A snapshot leaves out the users and roles.
+    OmittedUsers,
+    /// Users or authentication changed close to the point to restore.
+    UncertainAccess,
+    /// `backup verify` finds a gap, and succeeds.
+    ToleratedGap,
     /// A node certificate names no address.
     CertificateWithoutAddress,
 }
@@ -114,7 +136,18 @@ mod tests {
             ClockSkew: "The time of their majority is used.",
             EtcdSource: "The copy is faithful to it.",
             NoWatchdog: "The fence stops writes, loses none, and can be lifted by hand.",
-            Backup: "The failure has happened, and stopping would leave later changes without a backup.",
+            BackupDamage: "The damage has happened, and the result comes from intact files only.",
+            BackupRetry: "The failure has happened, and stopping would leave later changes without a backup.",
+            BackupGap: "The cluster no longer has them, and stopping would lose later ones too.",
+            EmptyDestination: "A second destination looks the same, and the first one is not touched.",
+            UnknownRetention: "Nothing is deleted, which is the safe choice.",
+            EarlierEncryption: "They were written that way, and only deleting the backup would change that.",
+            BackupClocks: "The true times were never recorded, and revisions select exactly.",
+            UnheldHistory: "Only an administrator can free a slot, and the backup is complete while it keeps up.",
+            EarlierAccess: "A restore returns the users of its point in time, and cannot keep a revocation that it cannot read.",
+            OmittedUsers: "The caller may not read them, and the snapshot records that they are missing.",
+            UncertainAccess: "They change without a revision and are polled, so the backup does not have the order.",
+            ToleratedGap: "The states on both sides of it can be restored, and it stays until it expires.",
             CertificateWithoutAddress: "Nodes and `kvctl` need none, and other clients refuse it.",
         };
         assert!(reasons.iter().all(|reason| reason.ends_with('.')));
@@ -122,13 +155,18 @@ mod tests {
 
     #[test]
     fn no_other_file_prints_a_warning() {
-        let mut paths = vec![PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src")];
+        let root = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
+        let mut paths = vec![root.join("src"), root.join("../kv-backup/src")];
         while let Some(path) = paths.pop() {
             if path.is_dir() {
                 paths.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
             } else if !path.ends_with("src/warning.rs") {
                 let text = fs::read_to_string(&path).unwrap();
-                assert!(!text.contains("\"warning:"), "{} must use `Warning`", path.display());
+                assert!(
+                    !text.contains("\"warning:"),
+                    "{} must use `Warning` or `Caveat`",
+                    path.display()
+                );
             }
         }
     }

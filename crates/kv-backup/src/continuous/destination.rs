@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::bucket::{self, Clients};
 use crate::error::BackupError;
-use crate::observer::Observer;
+use crate::observer::{Caveat, Observer};
 use crate::{
     files::{blocking, directory},
     keys::Keys,
@@ -144,6 +144,10 @@ impl Destination {
 
     pub(super) fn note(&self, message: &str) {
         self.observer.note(message);
+    }
+
+    pub(super) fn warn(&self, caveat: Caveat, message: &str) {
+        self.observer.warn(caveat, message);
     }
 
     pub(super) fn name(&self) -> String {

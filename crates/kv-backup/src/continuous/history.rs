@@ -13,6 +13,7 @@ use super::snapshots::SnapshotId;
 use super::system_time;
 use super::values::Values;
 use crate::error::BackupError;
+use crate::observer::Caveat;
 use crate::snapshot::{Head, Reader, Record};
 
 /// The history in a backup, up to the time at which it was opened.
@@ -104,7 +105,8 @@ impl History {
             let mut values = match readable(self.look_up(id, keys).await)? {
                 Ok(values) => values,
                 Err(problem) => {
-                    self.from.note(&format!("warning: {problem}; looking for an older snapshot"));
+                    self.from
+                        .warn(Caveat::Damage, &format!("{problem}; looking for an older snapshot"));
                     unusable.get_or_insert(problem);
                     continue;
                 }

@@ -9,6 +9,7 @@ use super::catalog::{Catalog, checked};
 use super::destination::Destination;
 use super::segment::Segment;
 use crate::error::BackupError;
+use crate::observer::Caveat;
 use crate::snapshot::SavedAccess;
 
 /// Adds the newest revocations of the backup to `access`, and warns of all else that it brings back. `access` is at least as new as
@@ -22,7 +23,10 @@ pub(super) async fn keep_locked_out(
     let Some(newest) = newest_access(from, catalog, first).await? else { return Ok(()) };
     let SavedAccess::Complete(restored, _) = access else {
         if newest.roles.iter().any(|role| Revocation::of_role(&role.name).is_some()) {
-            from.note("warning: this state has no users or roles, so revoked certificates are valid again");
+            from.warn(
+                Caveat::EarlierAccess,
+                "this state has no users or roles, so revoked certificates are valid again",
+            );
         }
         return Ok(());
     };
@@ -38,7 +42,7 @@ pub(super) async fn keep_locked_out(
         restored.roles.sort_by(|a, b| a.name.cmp(&b.name));
     }
     for what in brought_back(restored, &newest) {
-        from.note(&format!("warning: this state brings back {what}"));
+        from.warn(Caveat::EarlierAccess, &format!("this state brings back {what}"));
     }
     Ok(())
 }
@@ -63,9 +67,10 @@ async fn newest_access(
             Err(problem) => problem,
         };
         if !std::mem::replace(&mut has_warned, true) {
-            from.note(&format!(
-                "warning: later revocations of certificates may be lost: {problem}"
-            ));
+            from.warn(
+                Caveat::EarlierAccess,
+                &format!("later revocations of certificates may be lost: {problem}"),
+            );
         }
     }
     Ok(None)

@@ -21,6 +21,7 @@ use super::destination::{Destination, FILE_BYTES_MAX};
 use super::sealed::Unsealed;
 use super::segment::{self, Header};
 use crate::error::BackupError;
+use crate::observer::Caveat;
 
 pub(super) const FOLDER: &str = "merged";
 /// The most segments in a pack.
@@ -181,10 +182,10 @@ pub(super) async fn merge(
         if id.first < id.last
             && let Err(problem) = checked(write(to, *id).await)?
         {
-            to.note(&format!(
-                "warning: {problem}; not merging segments {} to {}",
-                id.first, id.last
-            ));
+            to.warn(
+                Caveat::Damage,
+                &format!("{problem}; not merging segments {} to {}", id.first, id.last),
+            );
             damage = snapshots.iter().all(|it| *it < id.last).then_some(problem);
         }
         upto = id.last;

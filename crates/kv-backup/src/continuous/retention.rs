@@ -15,6 +15,7 @@ use super::sealed::Version;
 use super::snapshots::{self, SnapshotId};
 use super::{millis, packs, segment};
 use crate::error::BackupError;
+use crate::observer::Caveat;
 
 /// The retention period of a new backup.
 const DEFAULT_PERIOD: Duration = Duration::from_secs(7 * 24 * 60 * 60);
@@ -74,7 +75,7 @@ pub(super) async fn expire(
         if count > 0
             && let Err(problem) = checked(oldest.verify(from).await)?
         {
-            from.note(&format!("warning: {problem}; keeping the snapshot before it"));
+            from.warn(Caveat::Damage, &format!("{problem}; keeping the snapshot before it"));
             continue;
         }
         index.snapshots.drain(..count);

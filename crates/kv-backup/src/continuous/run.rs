@@ -12,6 +12,7 @@ use super::destination::Destination;
 use super::index::Index;
 use super::recorder::{HEARTBEAT, RecordOptions, Recorder, Stop, recovered_incarnation};
 use crate::error::BackupError;
+use crate::observer::Caveat;
 use crate::slot::Slot;
 
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(200);
@@ -110,8 +111,10 @@ impl Runner {
                     None
                 }
                 Err(Stop::Failed(failure)) if self.is_transient(&failure) => {
-                    self.destination
-                        .note(&format!("warning: the backup is stalled, retrying: {failure}"));
+                    self.destination.warn(
+                        Caveat::Retry,
+                        &format!("the backup is stalled, retrying: {failure}"),
+                    );
                     Some((self.backoff.next_delay(), failure))
                 }
                 Err(Stop::Failed(failure) | Stop::Refused(failure)) => return Err(failure),

@@ -9,7 +9,7 @@ use super::index::Index;
 use super::segment::{self, Changes, Entry, Header};
 use super::snapshots::SnapshotId;
 use super::*;
-use crate::observer::{Observer, Progress};
+use crate::observer::{Caveat, Observer, Progress};
 use crate::snapshot::{Head, Input, SavedAccess, Writer};
 
 const HOUR: u64 = 3_600_000;
@@ -20,6 +20,10 @@ struct Notes(mpsc::SyncSender<String>);
 impl Observer for Notes {
     fn note(&self, message: &str) {
         self.0.try_send(message.to_owned()).unwrap();
+    }
+
+    fn warn(&self, _caveat: Caveat, message: &str) {
+        self.note(message);
     }
 
     fn progress(&self, _total: Option<u64>) -> Box<dyn Progress> {

@@ -21,7 +21,7 @@ use kv_types::{
 use kv_units::counted;
 
 use crate::error::BackupError;
-use crate::observer::Observer;
+use crate::observer::{Caveat, Observer};
 
 /// A snapshot's record of users, roles and the auth state.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -52,8 +52,10 @@ impl SavedAccess {
         observer: &Arc<dyn Observer>,
     ) -> Result<Self, BackupError> {
         let omitted = |enabled, reason: &str| {
-            observer
-                .note(&format!("warning: the snapshot will not include users and roles: {reason}"));
+            observer.warn(
+                Caveat::OmittedUsers,
+                &format!("the snapshot will not include users and roles: {reason}"),
+            );
             Ok(Self::Omitted { enabled })
         };
         let report = match kv.access().backup().await {

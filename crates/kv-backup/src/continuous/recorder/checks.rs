@@ -10,6 +10,7 @@ use crate::continuous::index::Index;
 use crate::continuous::sealed::Version;
 use crate::continuous::{packs, segment};
 use crate::error::BackupError;
+use crate::observer::Caveat;
 
 /// How often the files in a bucket are checked, where each request is paid for.
 const BUCKET_CHECK_EVERY: Duration = Duration::from_secs(60);
@@ -66,7 +67,7 @@ impl Recorder<'_> {
             self.check_tail().await?;
         }
         if let Err(problem) = snapshot {
-            self.destination.note(&format!("warning: {problem}; taking a new snapshot"));
+            self.destination.warn(Caveat::Damage, &format!("{problem}; taking a new snapshot"));
             self.snapshots.insert(id, None);
         } else if self.destination.has(&id.damage_report()).await? {
             self.replace_damaged(&"`backup verify` has found a damaged file");
@@ -78,7 +79,7 @@ impl Recorder<'_> {
     pub(super) fn replace_damaged(&mut self, problem: &impl Display) {
         // A snapshot that is under way does not depend on the file.
         if self.uploading.is_empty() {
-            self.destination.note(&format!("warning: {problem}; taking a new snapshot"));
+            self.destination.warn(Caveat::Damage, &format!("{problem}; taking a new snapshot"));
             self.replay_bytes = u64::MAX;
         }
     }

@@ -5,6 +5,7 @@ use kv_types::{Incarnation, IncarnationId, IncarnationOrigin};
 
 use super::{Observation, Recorder, Stop};
 use crate::error::BackupError;
+use crate::observer::Caveat;
 use crate::snapshot::{SavedAccess, written_at};
 
 /// The cluster that a backup continues into.
@@ -47,13 +48,16 @@ impl Recorder<'_> {
         // A restore may well go back to an earlier incarnation, but a recovery continues its parent.
         self.is_seamless =
             if is_child { self.tail.revision >= parent_revision } else { !is_recovery };
-        self.destination.note(&match self.is_seamless {
-            true => format!("continuing into incarnation {id}"),
-            false => format!(
-                "warning: continuing into incarnation {id} after a gap, since the changes after revision {} are lost",
-                self.tail.revision
-            ),
-        });
+        let message = format!("continuing into incarnation {id}");
+        if self.is_seamless {
+            self.destination.note(&message);
+        } else {
+            let last = self.tail.revision;
+            self.destination.warn(
+                Caveat::Gap,
+                &format!("{message} after a gap, since the changes after revision {last} are lost"),
+            );
+        }
         (self.tail.cluster_id, self.tail.incarnation, self.is_linked) =
             (cluster_id, Some(id), false);
         self.tail.is_recovered = is_recovery;

@@ -35,6 +35,7 @@ use super::segment::{self, Changes, Fingerprint, Header};
 use super::snapshots::SnapshotId;
 use super::{millis, time_text};
 use crate::error::BackupError;
+use crate::observer::Caveat;
 use crate::slot::Slot;
 use crate::snapshot::{SavedAccess, Source, check_not_restoring};
 
@@ -297,10 +298,13 @@ impl<'a> Recorder<'a> {
             self.warn_about_clocks();
         }
         if self.tail.until_ms.saturating_sub(self.clocks.latest_ms()) > SKEW_MAX_MS {
-            self.destination.note(&format!(
-                "warning: the clocks have jumped back from {}; taking a new snapshot",
-                time_text(self.tail.until_ms)
-            ));
+            self.destination.warn(
+                Caveat::Clocks,
+                &format!(
+                    "the clocks have jumped back from {}; taking a new snapshot",
+                    time_text(self.tail.until_ms)
+                ),
+            );
             (self.tail.until_ms, self.is_misdated) = (self.clocks.earlier_ms(), true);
         }
     }
@@ -308,8 +312,8 @@ impl<'a> Recorder<'a> {
     fn warn_about_clocks(&self) {
         if let Some((own_ms, cluster_ms)) = self.clocks.disagreement() {
             let [own, cluster] = [own_ms, cluster_ms].map(time_text);
-            self.destination.note(&format!(
-                "warning: this machine's clock shows {own}, but the cluster's shows {cluster}; until they agree, recent times \
+            self.destination.warn(Caveat::Clocks, &format!(
+                "this machine's clock shows {own}, but the cluster's shows {cluster}; until they agree, recent times \
                  may not be restorable"
             ));
         }
@@ -444,8 +448,8 @@ impl<'a> Recorder<'a> {
             return Err(BackupError::replaced().into());
         }
         if self.is_linked && self.tail.revision > FIRST_REVISION {
-            self.destination.note(&format!(
-                "warning: the changes after revision {} were compacted before they were saved; the backup has a gap from {} until \
+            self.destination.warn(Caveat::Gap, &format!(
+                "the changes after revision {} were compacted before they were saved; the backup has a gap from {} until \
                  the next snapshot",
                 self.tail.revision,
                 time_text(self.tail.until_ms)

@@ -19,6 +19,7 @@ use crate::continuous::destination::Destination;
 use crate::continuous::retention;
 use crate::continuous::segment::{self, Encryption, Header};
 use crate::error::BackupError;
+use crate::observer::Caveat;
 use crate::slot::Slot;
 use crate::snapshot::{SavedAccess, check_not_restoring};
 
@@ -48,8 +49,8 @@ impl<'a> Recorder<'a> {
                 check_not_behind(destination, catalog.end(newest.as_ref()), known)?;
             } else if catalog.last == 0 && known.position > 0 {
                 destination.check_mounted()?;
-                destination.note(&format!(
-                    "warning: {} is empty, so a new backup begins; if it should be {}, stop, and mount that disk",
+                destination.warn(Caveat::EmptyDestination, &format!(
+                    "{} is empty, so a new backup begins; if it should be {}, stop, and mount that disk",
                     destination.name(),
                     known.name
                 ));
@@ -125,15 +126,18 @@ impl<'a> Recorder<'a> {
         recorder.warn_about_clocks();
         if !is_intact {
             let file = destination.name_of(&segment::path(catalog.last));
-            destination
-                .note(&format!("warning: {file} is missing or damaged; taking a new snapshot"));
+            destination.warn(
+                Caveat::Damage,
+                &format!("{file} is missing or damaged; taking a new snapshot"),
+            );
         }
         if has_hole {
-            destination.note("warning: a recent segment is missing; taking a new snapshot");
+            destination.warn(Caveat::Damage, "a recent segment is missing; taking a new snapshot");
         }
         if recorder.retain_ms.is_none() {
-            destination.note(
-                "warning: the retention period is unknown; nothing is deleted until --retain is given",
+            destination.warn(
+                Caveat::UnknownRetention,
+                "the retention period is unknown; nothing is deleted until --retain is given",
             );
         }
         Ok(recorder)
@@ -235,9 +239,10 @@ impl<'a> Recorder<'a> {
                 if self.tail.number > 0 {
                     let older =
                         if before.is_some() { "need the previous key" } else { "stay unencrypted" };
-                    self.destination.note(&format!(
-                        "warning: the existing files of {name} {older} until they expire"
-                    ));
+                    self.destination.warn(
+                        Caveat::EarlierEncryption,
+                        &format!("the existing files of {name} {older} until they expire"),
+                    );
                 }
                 self.tail.encryption = Some(Encryption { recipients, since: self.tail.number + 1 });
             }

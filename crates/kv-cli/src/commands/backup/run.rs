@@ -79,7 +79,7 @@ pub(super) async fn run(global: &Global, args: BackupRun) -> Result<(), Failure>
                 Err(failure) if args.keep_trying && !*stopping.borrow() => failure,
                 done => return Ok(done?),
             };
-            Warning::Backup.print(format!("the backup has failed, starting over: {failure}"));
+            Warning::BackupRetry.print(format!("the backup has failed, starting over: {failure}"));
             let failure = Failure::from(failure);
             failure.report().iter().for_each(|it| narrate(&format!("hint: {}", it.hint)));
             let mut stopping = stopping.clone();

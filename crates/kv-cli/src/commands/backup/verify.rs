@@ -28,7 +28,7 @@ pub(super) async fn verify(global: &Global, args: &BackupVerify) -> Result<(), F
     problems.extend(gaps.iter().filter(|_| args.no_gaps).chain(&age).map(String::as_str));
     print(&report, &problems, &mut output)?;
     for gap in gaps.iter().filter(|_| !args.no_gaps) {
-        Warning::Backup.print(gap);
+        Warning::ToleratedGap.print(gap);
     }
     for (first, last) in &report.untimed {
         Warning::IncompleteHistory.print(format!(
