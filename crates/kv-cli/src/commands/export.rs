@@ -51,7 +51,7 @@ pub(crate) async fn export(global: &Global, args: Export) -> Result<(), Failure>
         }
         match &mut yaml {
             None => output.line(&exported(&found).to_line())?,
-            Some(_) if is_skipped(&found.key, found.lease != 0, false) => skipped += 1,
+            Some(_) if is_skipped(&found.key, found.lease, false) => skipped += 1,
             Some(yaml) => yaml.add(&found)?,
         }
         count += 1;

@@ -18,7 +18,7 @@ use kv_jsonl::{
 use serde_json::Value;
 
 use super::scanner::Scanner;
-use super::sink::{Entry, Invalid, Item, Place, Sink, Stop};
+use super::sink::{Entry, Invalid, Item, Place, Sink, Stop, UNKNOWN_LEASE, lease_id};
 
 /// The fields that hold an entry's key and value.
 pub(super) const ENTRY_FIELDS: [&str; 4] = ["key", "key_base64", "value", "value_base64"];
@@ -162,7 +162,12 @@ fn deletion(fields: &mut Fields) -> Option<Result<Entry, Invalid>> {
     let has_value = fields.has("value") || fields.has("value_base64");
     (fields.get("deleted") == Some(&Value::Bool(true)) && !has_value).then(|| {
         let (key, lease) = (fields.required("key", Fields::bytes)?, fields.number("lease")?);
-        Ok(Entry { key, value: Bytes::new(), leased: lease > Some(0), revision: revision(fields) })
+        Ok(Entry {
+            key,
+            value: Bytes::new(),
+            lease: lease.unwrap_or(0),
+            revision: revision(fields),
+        })
     })
 }
 
@@ -187,7 +192,7 @@ fn own(fields: &mut Fields, text: &[u8], json_values: bool) -> Result<Entry, Inv
             }
         })?
     };
-    Ok(Entry { key, value, leased: has_lease(fields), revision: revision(fields) })
+    Ok(Entry { key, value, lease: lease(fields), revision: revision(fields) })
 }
 
 fn revision(fields: &Fields) -> Option<u64> {
@@ -195,8 +200,12 @@ fn revision(fields: &Fields) -> Option<u64> {
 }
 
 /// Takes the id of a lease, which is a string where JSON would round it.
-fn has_lease(fields: &mut Fields) -> bool {
-    fields.value("lease").is_some_and(|id| !id.is_null() && id != 0 && id != "0" && id != "")
+fn lease(fields: &mut Fields) -> u64 {
+    match fields.value("lease") {
+        None | Some(Value::Null) => 0,
+        Some(Value::String(id)) => lease_id(&id),
+        Some(id) => lease_id(&id.to_string()),
+    }
 }
 
 /// Returns the field "value" of a valid object as it is written, with the digits of numbers and the order of fields.
@@ -221,14 +230,14 @@ fn consul(fields: &mut Fields) -> Result<Entry, Invalid> {
     } else {
         decode(value, &fields.required(value, Fields::text)?)?
     };
-    let leased = fields.text("Session")?.is_some_and(|session| !session.is_empty());
-    Ok(Entry { key, value, leased, revision: None })
+    let has_session = fields.text("Session")?.is_some_and(|session| !session.is_empty());
+    Ok(Entry { key, value, lease: if has_session { UNKNOWN_LEASE } else { 0 }, revision: None })
 }
 
 fn etcd(fields: &mut Fields) -> Result<Entry, Invalid> {
     let key = decode("key", &fields.required("key", Fields::text)?)?;
     let value = decode("value", &fields.text("value")?.unwrap_or_default())?;
-    Ok(Entry { key, value, leased: has_lease(fields), revision: None })
+    Ok(Entry { key, value, lease: lease(fields), revision: None })
 }
 
 fn decode(name: &str, text: &str) -> Result<Bytes, Invalid> {

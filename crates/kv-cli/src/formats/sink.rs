@@ -36,13 +36,24 @@ impl fmt::Display for Place {
     }
 }
 
+/// The id of a lease that a file does not give as a number, such as a session in Consul.
+pub(super) const UNKNOWN_LEASE: u64 = u64::MAX;
+
+/// Parses the id of a lease, which is signed in etcd.
+pub(super) fn lease_id(text: &str) -> u64 {
+    if text.is_empty() {
+        return 0;
+    }
+    text.parse().or_else(|_negative| text.parse().map(i64::cast_unsigned)).unwrap_or(UNKNOWN_LEASE)
+}
+
 /// A key and its value.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Entry {
     pub(crate) key: Bytes,
     pub(crate) value: Bytes,
-    /// True if the key had a lease, or a session in Consul.
-    pub(crate) leased: bool,
+    /// The lease that the key had, or 0.
+    pub(crate) lease: u64,
     /// The revision of the change, if the file may be a stream of changes.
     pub(crate) revision: Option<u64>,
 }

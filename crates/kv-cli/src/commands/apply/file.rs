@@ -166,9 +166,9 @@ fn read(path: &Path, args: &Apply, [entries, collections]: &mut [Size; 2]) -> Re
     let reader = Lines::open(path).map_err(Stop::Io)?.into_reader();
     formats::read(reader, path, &options, &mut |item| {
         match item {
-            Item::Entry(place, Entry { key, value, leased, .. }) => {
+            Item::Entry(place, Entry { key, value, lease, .. }) => {
                 entries.add(&key, &value).map_err(|reason| stop(Some(place), reason, SPLIT))?;
-                if is_skipped(&key, leased, false) {
+                if is_skipped(&key, lease, false) {
                     file.leased.insert(full(&key));
                 } else if let Some((earlier, _)) = placed.insert(full(&key), (place, value)) {
                     let reason = format!("\"{}\" is already defined on {earlier}", cell(&key));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use kv_client_core::{Client, Effect, Error, ErrorKind};
-use kv_types::{KeyRange, KeyValue};
+use kv_types::{KeyRange, KeyValue, lock_queue};
 use kv_units::counted;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -44,6 +44,8 @@ pub(super) struct Plan {
     pub(super) unchanged: Vec<Step>,
     /// The number of keys that stay although the file does not have them.
     pub(super) kept: u64,
+    /// The number of keys of locks, which are not configuration. The job itself may hold one.
+    locks: u64,
     /// The hashes of the values that `--prune` deletes, as opposed to those that a list replaces.
     pruned: Vec<u128>,
     /// The names of the file's lists.
@@ -63,6 +65,7 @@ impl Plan {
             deleted,
             unchanged,
             kept: 0,
+            locks: 0,
             pruned: Vec::new(),
             lists: BTreeSet::new(),
             bytes: 0,
@@ -88,7 +91,9 @@ impl Plan {
             }
             let Some(current) = current else { break };
             let value = wanted.next_if(|(key, _)| *key == current.key).map(|(_, value)| value);
-            if value.is_none() && file.leased.contains(&current.key) {
+            if value.is_none() && lock_queue(&current.key, current.lease).is_some() {
+                plan.locks += 1;
+            } else if value.is_none() && file.leased.contains(&current.key) {
                 plan.kept += 1;
             } else {
                 plan.add(args, &mut preview, &current.key, Some(&current), value)?;
@@ -105,7 +110,9 @@ impl Plan {
 
     /// Returns the number of keys that the prefix had.
     pub(super) const fn stored(&self) -> u64 {
-        (self.updated.len() + self.deleted.len() + self.unchanged.len()) as u64 + self.kept
+        (self.updated.len() + self.deleted.len() + self.unchanged.len()) as u64
+            + self.kept
+            + self.locks
     }
 
     pub(super) fn puts(&self) -> impl Iterator<Item = &Step> {

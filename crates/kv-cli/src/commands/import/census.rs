@@ -93,7 +93,7 @@ mod tests {
         let mut census = Census { seen: SpillMap::new("keys", 4096), count: 0 };
         let mut add = |key: u64, revision| {
             let entry =
-                Entry { key: key.to_string().into(), value: Bytes::new(), leased: false, revision };
+                Entry { key: key.to_string().into(), value: Bytes::new(), lease: 0, revision };
             census.add(Place::line(key), &entry).unwrap();
             census.check().is_ok()
         };

@@ -82,7 +82,7 @@ impl File {
         let (mut surplus, mut outermost, mut is_complete) = (BTreeMap::new(), Bytes::new(), true);
         self.read(source, census, &mut |item| match item {
             Item::Entry(_, entry) | Item::Deletion(_, entry)
-                if is_skipped(&entry.key, entry.leased, self.permanent) =>
+                if is_skipped(&entry.key, entry.lease, self.permanent) =>
             {
                 send(Message::Leased)
             }

@@ -35,6 +35,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use kv_client_core::{Client, Effect, Error, ErrorKind, internals::native_lock_of};
 use kv_jsonl::{Object, lines};
+use kv_types::lock_queue;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::spawn_blocking;
 
@@ -337,7 +338,7 @@ pub(super) fn full_key(prefix: &str, form: Option<KeyForm>, key: &[u8]) -> Bytes
 }
 
 /// Returns whether to skip a key because, without its lease, it would never expire.
-pub(super) fn is_skipped(key: &Bytes, had_lease: bool, permanent: bool) -> bool {
+pub(super) fn is_skipped(key: &Bytes, lease: u64, permanent: bool) -> bool {
     // Without a lease, an entry in the queue of a lock would block that lock for ever.
-    had_lease && !permanent || native_lock_of(key).is_some()
+    lease != 0 && !permanent || native_lock_of(key).is_some() || lock_queue(key, lease).is_some()
 }

@@ -186,7 +186,7 @@ impl Run {
         counts: &mut Counts,
     ) -> Result<Vec<Change>, Failure> {
         let selected = keys.len();
-        keys.retain(|it| !is_skipped(&it.key, it.lease > 0, self.permanent));
+        keys.retain(|it| !is_skipped(&it.key, it.lease, self.permanent));
         counts.skipped += (selected - keys.len()) as u64;
         let current = self.kv.get_many(keys.iter().map(|it| &it.key)).await.map_err(failed)?;
         let mut changes = Vec::new();

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::rows::Row;
 use crate::args::CsvOptions;
 use crate::formats::json::REVISION_FIELDS;
-use crate::formats::sink::{Entry, Invalid, Place, Sink, Stop};
+use crate::formats::sink::{Entry, Invalid, Place, Sink, Stop, lease_id};
 use crate::warning::Warning;
 
 const BASE64_SUFFIX: &str = "_base64";
@@ -104,8 +104,8 @@ impl Columns {
         let key = self.cell(row, quoted, self.key, "key")?;
         let value = self.cell(row, quoted, self.value, "value")?;
         let lease = self.lease.and_then(|index| row.cells.get(index));
-        let leased = lease.is_some_and(|id| !matches!(id.trim_ascii(), b"" | b"0"));
-        Ok(Entry { key, value, leased, revision: None })
+        let lease = lease.map_or(0, |id| lease_id(&String::from_utf8_lossy(id.trim_ascii())));
+        Ok(Entry { key, value, lease, revision: None })
     }
 
     fn cell(&self, row: &Row, quoted: &[bool], index: usize, role: &str) -> Result<Bytes, Invalid> {

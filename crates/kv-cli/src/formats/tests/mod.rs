@@ -25,9 +25,9 @@ struct Outcome {
 impl Outcome {
     /// Formats the entries as `key=value`, with `*` after those that had a lease.
     fn pairs(&self) -> Vec<String> {
-        let pair = |Entry { key, value, leased, .. }: &Entry| {
+        let pair = |Entry { key, value, lease, .. }: &Entry| {
             let [key, value] = [key, value].map(|it| String::from_utf8_lossy(it));
-            format!("{key}={value}{}", if *leased { "*" } else { "" })
+            format!("{key}={value}{}", if *lease != 0 { "*" } else { "" })
         };
         self.entries.iter().map(pair).collect()
     }
