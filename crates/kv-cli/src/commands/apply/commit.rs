@@ -67,7 +67,7 @@ async fn write(
     guards: impl Iterator<Item = Compare>,
 ) -> Result<u64, Error> {
     let deletes = plan.deleted.iter().map(|it| txn::delete(&it.key));
-    let puts = plan.puts().map(|it| txn::put(&it.key, &it.value).lease_id(it.lease));
+    let puts = plan.puts().map(|it| txn::put(&it.key, &it.value));
     let committed = kv.txn().when(guards).then(deletes.chain(puts)).commit().await?;
     if committed.succeeded { Ok(committed.revision) } else { Err(conflict()) }
 }

@@ -3,7 +3,7 @@
 //! Invariants
 //! 1. Nothing is written unless every file is valid and has content.
 //! 2. The transaction makes exactly the writes of the preview, or none.
-//! 3. A key with a lease belongs to a running client: it keeps its lease, and is never pruned.
+//! 3. A key with a lease belongs to a running client: it is neither written nor pruned.
 //! 4. A list is one value: no item of an earlier one stays.
 
 mod commit;
@@ -23,8 +23,7 @@ use crate::args::{Apply, Format, Global};
 use crate::ask;
 use crate::changes::Preview;
 use crate::failure::Failure;
-use crate::output::{Output, escape, narrate};
-use crate::warning::Warning;
+use crate::output::{Output, narrate};
 
 /// Shows the changes, asks for confirmation, and applies them.
 pub(crate) async fn apply(global: &Global, mut args: Apply) -> Result<(), Failure> {
@@ -39,10 +38,6 @@ pub(crate) async fn apply(global: &Global, mut args: Apply) -> Result<(), Failur
     key_form::check(&kv, &args, &wanted).await?;
     let preview = Preview::new(&mut output, global, args.values);
     let plan = Plan::new(&kv, &args, wanted, preview).await.map_err(Failure::unfinished)?;
-    for step in plan.updated.iter().chain(&plan.unchanged).filter(|it| it.lease != 0) {
-        Warning::LeasedKey
-            .print(format!("{} has a lease, and will expire with it", escape(&step.key)));
-    }
     plan.check_pruning(&args)?;
     if plan.kept > 0 {
         let reason = if args.prune {

@@ -14,6 +14,7 @@ use crate::args::Apply;
 use crate::changes::Preview;
 use crate::commands::lists::enclosing_lists;
 use crate::failure::Failure;
+use crate::output::cell;
 
 /// No node accepts a larger transaction.
 const BYTES_MAX: usize = 16 << 20;
@@ -30,7 +31,6 @@ pub(super) struct Step {
     pub(super) value: Bytes,
     /// The key's `mod_revision`, or 0 if it does not exist.
     pub(super) revision: u64,
-    pub(super) lease: u64,
 }
 
 /// The difference between a file and a prefix.
@@ -149,6 +149,15 @@ impl Plan {
         let (revision, lease) = current.map_or((0, 0), |it| (it.mod_revision, it.lease));
         let (steps, action) = match (current, &value) {
             (None, _) => (&mut self.created, Some("create")),
+            (Some(_), Some(_)) if lease != 0 => {
+                return Err(Failure::usage(
+                    format!(
+                        "\"{}\" has a lease, so the file's value would expire with it",
+                        cell(key)
+                    ),
+                    "if a running client owns the key, remove it from the file; otherwise delete it with `kvctl del`, and apply again",
+                ));
+            }
             (Some(current), Some(value)) if current.value == *value => (&mut self.unchanged, None),
             (Some(_), Some(_)) => (&mut self.updated, Some("update")),
             (Some(_), None)
@@ -179,11 +188,11 @@ impl Plan {
                     SPLIT_HINT,
                 )));
             }
-            preview.push(action, key, current, value.as_deref().map(|value| (value, lease)))?;
+            preview.push(action, key, current, value.as_deref().map(|value| (value, 0)))?;
         }
         // A copy, since a stored key shares its buffer with many values.
         let key = Bytes::copy_from_slice(key);
-        steps.push(Step { key, value: value.unwrap_or_default(), revision, lease });
+        steps.push(Step { key, value: value.unwrap_or_default(), revision });
         Ok(())
     }
 }
