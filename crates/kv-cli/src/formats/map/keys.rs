@@ -20,7 +20,7 @@ pub(super) const NAMES_MAX: usize = 1_000_000;
 
 const NULL_FIX: &str = "put the value in quotes, or choose --nulls empty or --nulls skip";
 pub(crate) const EMPTY_MAP_FIX: &str = "write `true` if it turns a feature on, as Traefik's `tls` does; otherwise remove it, or write \"{}\" in quotes";
-const DOCUMENTS_FIX: &str = "save each document as a file, and pass those that you need to `kvctl apply`: later files override earlier ones";
+const DOCUMENTS_FIX: &str = "merge them into one, or save each as a file, and pass those that you need to `kvctl apply`: later files override earlier ones";
 const EXPORTED_JSON_HINT: &str = "this export has a JSON list or {} as a string, which stays one value; remove its quotes, and those of any others, for --lists keys to apply";
 pub(super) const TAG_FIX: &str =
     "remove the tag; if the ! belongs to the value, put all of it in quotes";
@@ -71,8 +71,6 @@ pub(super) struct Keys<'a, 'b> {
     keys: Names,
     /// The number of entries so far, valid or not.
     entries: u64,
-    /// The line on which the current document starts, unless it is the first.
-    document: u64,
 }
 
 impl<'a, 'b> Keys<'a, 'b> {
@@ -87,7 +85,6 @@ impl<'a, 'b> Keys<'a, 'b> {
             siblings,
             keys,
             entries: 0,
-            document: 0,
         }
     }
 
@@ -113,17 +110,13 @@ impl<'a, 'b> Keys<'a, 'b> {
         })
     }
 
-    /// Starts a document, which may add keys to the maps of earlier ones.
+    /// Starts a document. Only one may have keys: merged profiles, as in Spring, would each apply everywhere.
     pub(super) fn start_document(&mut self, line: u64) -> Result<(), Stop> {
-        self.siblings = Names::default();
-        if self.entries == 0 {
-            return Ok(());
+        if self.entries > 0 {
+            return Err(Stop::at(line, "the file has several documents", DOCUMENTS_FIX));
         }
-        self.document = line;
-        let text = format!(
-            "the file has several documents, and all are read; if they are profiles, {DOCUMENTS_FIX}"
-        );
-        self.sink.warn(Warning::AmbiguousInput, Place::line(line), &text)
+        self.siblings = Names::default();
+        Ok(())
     }
 
     /// Returns whether the current map has a field of this name.
@@ -219,16 +212,7 @@ impl<'a, 'b> Keys<'a, 'b> {
     ) -> Result<(), Stop> {
         let place = Place::line(line);
         if let Some(earlier) = sibling.or(self.keys.define(&key, line)) {
-            let reason = repeated(&key, earlier);
-            return Err(if earlier < self.document {
-                Stop::at(
-                    line,
-                    format!("the file has several documents, and {reason}"),
-                    DOCUMENTS_FIX,
-                )
-            } else {
-                Stop::at(line, reason, "remove one of the two")
-            });
+            return Err(Stop::at(line, repeated(&key, earlier), "remove one of the two"));
         }
         if matches!(value, Value::List(_)) {
             self.sink.item(Item::Collection(place, key.clone().into(), Collection::JsonList))?;

@@ -83,13 +83,8 @@ fn exports_are_not_mistaken_for_configuration() {
 
 #[test]
 fn yaml_values_are_stored_as_written() {
-    let text = "# settings\r\n---\r\na/b: no\r\nc: 1.10\r\nd: 'null'\r\ne: !!str\r\nf: |\r\n  x\r\n  y\r\n---\r\n7: 007\r\n";
-    check(
-        "x.yaml",
-        text,
-        &["a/b=no", "c=1.10", "d=null", "e=", "f=x\ny\n", "7=007"],
-        &["several documents"],
-    );
+    let text = "# settings\r\n---\r\na/b: no\r\nc: 1.10\r\nd: 'null'\r\ne: !!str\r\nf: |\r\n  x\r\n  y\r\n7: 007\r\n";
+    check("x.yaml", text, &["a/b=no", "c=1.10", "d=null", "e=", "f=x\ny\n", "7=007"], &[]);
     let list = r#"on=["NO","007","22:22",1.10,"1",true,null]"#;
     check("- --lists json", "on: [NO, 007, 22:22, 1.10, '1', true, ~]", &[list], &[]);
     check("- --lists json", "on: [False, TRUE, 'False']", &[r#"on=[false,true,"False"]"#], &[]);
@@ -134,18 +129,15 @@ fn no_file_may_repeat_a_key() {
         "a: 1\na: 2",
         "{\"a\":\"1\",\n\"a\":\"2\"}",
         "a=1\na=2",
-        "a: 1\n---\na: 2",
         "a/b: 1\na: {b: 2}",
         "a: {b: 1}\na/b: 2",
         "a: {b: 1}\na: {c: 2}",
         "a: {b: 1}\na: 2",
         "a: [{b: 1,\n  b: 2}]",
-        "a: {b: 1}\n---\na: {b: 2}",
         "{\"a\":{\"b\":1,\n\"b\":2}}",
     ] {
         check("-", text, &[], &["is already defined on line 1"]);
     }
-    check("-", "a: {b: 1}\n---\na: {c: 2}\n---\n", &["a/b=1", "a/c=2"], &["several documents"]);
 }
 
 #[test]
@@ -249,14 +241,14 @@ fn env_errors_name_the_cause_but_not_the_value() {
 }
 
 #[test]
-fn profiles_are_named_as_documents() {
+fn profiles_are_not_merged() {
     check(
         "-",
-        "a: {b: 1}\n---\na: {b: 2}",
+        "a: 1\n---\nspring.config.activate.on-profile: test\nb: 2",
         &[],
         &["line 3: the file has several documents…later files override"],
     );
-    check("a.properties", "a=1\n#---\nb=2", &["a=1", "b=2"], &["warning line 2…several documents"]);
+    check("a.properties", "a=1\n#---\nb=2", &[], &["error line 2…several documents"]);
     check("-", "---\n# license\n---\na: 1\n---\n", &["a=1"], &[]);
     check("a.properties", "a=1\n# ---\n#-----\nb=2", &["a=1", "b=2"], &[]);
 }
