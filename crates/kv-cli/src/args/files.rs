@@ -71,7 +71,10 @@ pub(crate) struct Reading {
     /// Whether a list is stored as JSON if no layout applies.
     #[arg(skip)]
     pub(crate) falls_back_to_json: bool,
-    /// Whether a field that is not imported is an error instead of a warning.
+    /// Whether an earlier pass has found no repeated key.
+    #[arg(skip)]
+    pub(crate) is_checked: bool,
+    /// Whether the file must be one state: it may have no field that is not imported, and no stream of changes.
     #[arg(skip)]
     pub(crate) is_strict: bool,
     /// Whether another file may fill an empty map, so that it is only reported as such.

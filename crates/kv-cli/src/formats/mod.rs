@@ -1,7 +1,7 @@
 //! The file formats of `import`, `apply` and `export`.
 //!
 //! ```text
-//! bytes ─► input: decode as UTF-8 ─► detect ─► csv, json or map ─► sink ─► one Item at a time
+//! bytes ─► input: decode as UTF-8 ─► detect ─► csv, json or map ─► sink ─► census ─► one Item at a time
 //! ```
 //!
 //! Invariants
@@ -12,6 +12,7 @@
 //! 3. If the start of a file can be read in two ways, nothing is imported, and the error names the option that decides.
 //! 4. Messages quote names, but never a value or a line, which may hold a secret.
 
+mod census;
 mod comments;
 mod csv;
 mod detect;
@@ -69,7 +70,17 @@ pub(crate) fn read(
         Some(format) => format,
         None => detect::format(&mut input, path, options)?,
     };
-    let sink = &mut Sink::new(emit, options);
+    census::refuse_repeats(options, emit, |emit| {
+        parse(input, format, options, &mut Sink::new(emit, options))
+    })
+}
+
+fn parse(
+    input: Input,
+    format: FileFormat,
+    options: &Reading,
+    sink: &mut Sink<'_>,
+) -> Result<(), Stop> {
     let own = json::Dialect::Own { json_values: options.json_values };
     match format {
         FileFormat::Jsonl => json::lines(input.into_reader(), own, sink),

@@ -162,7 +162,6 @@ fn read(path: &Path, args: &Apply, [entries, collections]: &mut [Size; 2]) -> Re
         Wanted::default(),
         Reading { is_strict: true, is_layer: args.files.len() > 1, ..args.reading.clone() },
     );
-    let mut placed = BTreeMap::new();
     let reader = Lines::open(path).map_err(Stop::Io)?.into_reader();
     formats::read(reader, path, &options, &mut |item| {
         match item {
@@ -170,10 +169,25 @@ fn read(path: &Path, args: &Apply, [entries, collections]: &mut [Size; 2]) -> Re
                 entries.add(&key, &value).map_err(|reason| stop(Some(place), reason, SPLIT))?;
                 if is_skipped(&key, lease, false) {
                     file.leased.insert(full(&key));
-                } else if let Some((earlier, _)) = placed.insert(full(&key), (place, value)) {
-                    let reason = format!("\"{}\" is already defined on {earlier}", cell(&key));
-                    return Err(stop(Some(place), reason, "remove one of the two"));
+                    return Ok(());
                 }
+                let key = full(&key);
+                let invalid = |problem: String, hint| {
+                    Err(stop(Some(place), format!("\"{}\" {problem}", cell(&key)), hint))
+                };
+                if !key.starts_with(prefix.as_bytes()) {
+                    return invalid(
+                        format!("does not start with {prefix}"),
+                        "remove the key, or omit --keys full",
+                    );
+                }
+                if key.len() > KEY_BYTES_MAX {
+                    return invalid(
+                        format!("is longer than {KEY_BYTES_MAX} bytes"),
+                        "shorten the key",
+                    );
+                }
+                file.entries.insert(key, value);
             }
             Item::Collection(_, name, Collection::JsonList) => {
                 file.json_lists.insert(full(&name));
@@ -200,17 +214,6 @@ fn read(path: &Path, args: &Apply, [entries, collections]: &mut [Size; 2]) -> Re
             "skipping {} that had a lease, and would never expire",
             counted(file.leased.len() as u64, "key")
         ));
-    }
-    for (key, (place, value)) in placed {
-        let (problem, hint) = if !key.starts_with(prefix.as_bytes()) {
-            (format!("does not start with {prefix}"), "remove the key, or omit --keys full")
-        } else if key.len() > KEY_BYTES_MAX {
-            (format!("is longer than {KEY_BYTES_MAX} bytes"), "shorten the key")
-        } else {
-            file.entries.insert(key, value);
-            continue;
-        };
-        return Err(stop(Some(place), format!("\"{}\" {problem}", cell(&key)), hint));
     }
     Ok(file)
 }

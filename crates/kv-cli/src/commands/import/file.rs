@@ -11,7 +11,6 @@ use kv_jsonl::lines::{self, Lines};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 
-use super::census::Census;
 use super::{BYTES_AHEAD, Line, Message, full_key, is_skipped};
 use crate::args::{KeyForm, Reading};
 use crate::commands::lists::{enclosing_lists, parts_of};
@@ -31,30 +30,26 @@ pub(super) struct File {
 impl File {
     /// Fails if the file as a whole is unfit. An invalid line ends the check, as it will end the import.
     pub(super) fn check(&self, source: Lines) -> Result<(), Stop> {
-        let mut census = Census::new();
-        let ended = self.read(source, Some(&mut census), &mut |item| {
+        let ended = self.read(source, &mut |item| {
             let is_fatal = matches!(item, Item::Invalid { .. }) && !self.options.skip_bad;
             if is_fatal { Err(Stop::Cancelled) } else { Ok(()) }
         });
         match ended {
-            Ok(()) | Err(Stop::Cancelled) => census.check(),
+            Ok(()) | Err(Stop::Cancelled) => Ok(()),
             Err(stop) => Err(stop),
         }
     }
 
     /// Sends the lines until the file ends or the receiver is dropped. `checked` is the result of [`check`](Self::check), if any.
     pub(super) fn send(
-        &self,
+        mut self,
         source: Lines,
         checked: Option<Result<(), Stop>>,
         kv: &Client,
         sender: &mpsc::Sender<Message>,
     ) {
-        let mut census = checked.is_none().then(Census::new);
-        let ended = checked
-            .unwrap_or(Ok(()))
-            .and_then(|()| self.send_lines(source, census.as_mut(), kv, sender))
-            .and_then(|()| census.as_ref().map_or(Ok(()), Census::check));
+        self.options.is_checked = checked.is_some();
+        let ended = checked.unwrap_or(Ok(())).and_then(|()| self.send_lines(source, kv, sender));
         if let Err(stop) = ended {
             let failure = stop.into_failure(&lines::name(&self.path));
             // The receiver is gone if the import has already failed.
@@ -65,7 +60,6 @@ impl File {
     fn send_lines(
         &self,
         source: Lines,
-        census: Option<&mut Census>,
         kv: &Client,
         sender: &mpsc::Sender<Message>,
     ) -> Result<(), Stop> {
@@ -80,7 +74,7 @@ impl File {
         };
         // The stored parts of the file's lists that it has not replaced so far.
         let (mut surplus, mut outermost, mut is_complete) = (BTreeMap::new(), Bytes::new(), true);
-        self.read(source, census, &mut |item| match item {
+        self.read(source, &mut |item| match item {
             Item::Entry(_, entry) | Item::Deletion(_, entry)
                 if is_skipped(&entry.key, entry.lease, self.permanent) =>
             {
@@ -114,18 +108,16 @@ impl File {
         surplus.try_for_each(|(key, place)| send_line(place, key, None))
     }
 
-    /// Passes each item to `emit`, and each key to `census`.
+    /// Passes each item to `emit`.
     fn read(
         &self,
         source: Lines,
-        mut census: Option<&mut Census>,
         emit: &mut dyn FnMut(Item) -> Result<(), Stop>,
     ) -> Result<(), Stop> {
         let mut is_empty = true;
         formats::read(source.into_reader(), &self.path, &self.options, &mut |item| {
             if let Item::Entry(place, entry) | Item::Deletion(place, entry) = &item {
                 self.check_form(*place, &entry.key)?;
-                census.iter_mut().try_for_each(|census| census.add(*place, entry))?;
             }
             is_empty &= matches!(item, Item::Collection(..) | Item::Warning(..));
             emit(item)

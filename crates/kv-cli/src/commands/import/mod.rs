@@ -18,7 +18,6 @@
 //! Each write is retried until `--patience` has elapsed, across elections and restarts, but takes effect only once. An import
 //! is idempotent, so it is safe to run it again after a failure.
 
-mod census;
 mod dry_run;
 mod file;
 mod source;

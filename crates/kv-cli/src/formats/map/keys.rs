@@ -1,4 +1,4 @@
-//! Turns the names of nested maps into keys, and detects keys that a file defines twice.
+//! Turns the names of nested maps into keys, and detects names that a map defines twice.
 
 use std::collections::HashMap;
 use std::mem;
@@ -67,23 +67,19 @@ pub(super) struct Keys<'a, 'b> {
     depth: usize,
     /// The names in the current map.
     siblings: Names,
-    /// The keys of the whole file.
-    keys: Names,
     /// The number of entries so far, valid or not.
     entries: u64,
 }
 
 impl<'a, 'b> Keys<'a, 'b> {
     pub(super) fn new(options: &'a Reading, sink: &'a mut Sink<'b>) -> Self {
-        let (siblings, keys) = Default::default();
         Self {
             options,
             sink,
             is_export: false,
             path: String::new(),
             depth: 0,
-            siblings,
-            keys,
+            siblings: Names::default(),
             entries: 0,
         }
     }
@@ -151,9 +147,9 @@ impl<'a, 'b> Keys<'a, 'b> {
         }
         if self.layout(line, &key, "empty map")? == Lists::Keys {
             let problem = "is a map without values, so no key would show that it exists";
-            return self.emit(line, key, Value::Invalid { problem, fix: EMPTY_MAP_FIX }, None);
+            return self.emit(line, key, Value::Invalid { problem, fix: EMPTY_MAP_FIX });
         }
-        if fields == 0 { self.emit(line, key, Value::Text("{}".into()), None) } else { Ok(()) }
+        if fields == 0 { self.emit(line, key, Value::Text("{}".into())) } else { Ok(()) }
     }
 
     /// Adds a list, whose items `read` must add as the fields 0, 1 and so on.
@@ -199,21 +195,15 @@ impl<'a, 'b> Keys<'a, 'b> {
 
     /// Adds a field of the current map.
     pub(super) fn value(&mut self, line: u64, name: &str, value: Value) -> Result<(), Stop> {
-        let sibling = self.siblings.define(name, line);
-        self.emit(line, format!("{}{name}", self.path), value, sibling)
+        let key = format!("{}{name}", self.path);
+        match self.siblings.define(name, line) {
+            Some(earlier) => Err(Stop::at(line, repeated(&key, earlier), "remove one of the two")),
+            None => self.emit(line, key, value),
+        }
     }
 
-    fn emit(
-        &mut self,
-        line: u64,
-        key: String,
-        value: Value,
-        sibling: Option<u64>,
-    ) -> Result<(), Stop> {
+    fn emit(&mut self, line: u64, key: String, value: Value) -> Result<(), Stop> {
         let place = Place::line(line);
-        if let Some(earlier) = sibling.or(self.keys.define(&key, line)) {
-            return Err(Stop::at(line, repeated(&key, earlier), "remove one of the two"));
-        }
         if matches!(value, Value::List(_)) {
             self.sink.item(Item::Collection(place, key.clone().into(), Collection::JsonList))?;
         }

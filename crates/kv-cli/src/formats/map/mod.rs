@@ -16,6 +16,7 @@ use std::io::Read as _;
 pub(super) use self::env::is_assignment;
 pub(crate) use self::keys::EMPTY_MAP_FIX;
 use self::keys::Keys;
+use super::census::refuse_repeats;
 use super::input::{HEAD_BYTES, Input};
 use super::sink::{Item, Place, Sink, Stop};
 use crate::args::Reading;
@@ -111,6 +112,8 @@ fn check(
         }
         Ok(())
     };
-    let ended = read(&mut Keys::new(options, &mut Sink::new(&mut keep_invalid, options)));
+    let ended = refuse_repeats(options, &mut keep_invalid, |emit| {
+        read(&mut Keys::new(options, &mut Sink::new(emit, options)))
+    });
     (invalid, ended)
 }

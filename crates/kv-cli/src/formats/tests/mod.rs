@@ -171,8 +171,8 @@ fn json_lines_keep_working_whatever_the_name() {
     check("- --skip-bad", format!("key,value\n{line}"), &["a=1"], &["invalid line 1", "header"]);
     check("-", r#"{"key_base64":"YQ==","value":"","lease":57}"#, &["a=*"], &[]);
     check("-", r#"{"key":"a","value":"","lease":"57"}"#, &["a=*"], &[]);
-    let lines = "\n{\"key\":\"a\",\"value\":\"1\",\"note\":5}\n".repeat(2);
-    check("-", lines, &["a=1", "a=1"], &["warning line 2…--ignore note"]);
+    let line = |key| format!("\n{{\"key\":\"{key}\",\"value\":\"1\",\"note\":5}}\n");
+    check("-", line("a") + &line("b"), &["a=1", "b=1"], &["warning line 2…--ignore note"]);
 }
 
 #[test]
@@ -225,8 +225,8 @@ fn reads_etcd_responses() {
         r#","kvs":[{"key":"YQ==","version":1},{"key":"Yg==","value":"MQ==","lease":7}],"count":2"#;
     check(
         "-",
-        response(keys) + &response("") + &response(keys),
-        &["a=", "b=1*", "a=", "b=1*"],
+        response(keys) + &response("") + &response(r#","kvs":[{"key":"Yw=="}]"#),
+        &["a=", "b=1*", "c="],
         &[],
     );
     let gateway = r#","kvs":[{"key":"YQ==","value":"MQ==","lease":"7"}],"more":true"#;
@@ -278,6 +278,8 @@ fn endless_files_are_streamed() {
             Ok(buffer.len())
         }
     }
+    // Each of them repeats one key.
+    let options = Reading { is_checked: true, ..Reading::default() };
     for (start, entry) in [
         ("key,value\n", "a,1\n"),
         ("[", r#"{"key":"a","flags":0,"value":"MQ=="},"#),
@@ -285,7 +287,7 @@ fn endless_files_are_streamed() {
     ] {
         let reader = BufReader::new(start.as_bytes().chain(Cycle(entry.bytes().cycle())));
         let mut count = 0;
-        let ended = read(Box::new(reader), Path::new("-"), &Reading::default(), &mut |item| {
+        let ended = read(Box::new(reader), Path::new("-"), &options, &mut |item| {
             assert_matches!(item, Item::Entry(..));
             count += 1;
             if count < 20_000 { Ok(()) } else { Err(Stop::Cancelled) }
@@ -329,7 +331,7 @@ proptest! {
 
     #[test]
     fn written_files_round_trip(
-        rows in prop::collection::vec(("k[a,;\t|\"\\\\\r\n {\\]é]{0,6}", "[a,;\t|\"\\\\\r\n {\\]é]{0,6}"), 1..6),
+        rows in prop::collection::btree_map("k[a,;\t|\"\\\\\r\n {\\]é]{0,6}", "[a,;\t|\"\\\\\r\n {\\]é]{0,6}", 1..6),
         delimiter in prop::sample::select(&csv::DELIMITERS[..]),
     ) {
         let expected: Vec<String> = rows.iter().map(|(key, value)| format!("{key}={value}")).collect();
