@@ -161,7 +161,7 @@ async fn import_retries_transient_failures() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn import_stops_at_invalid_line() {
+async fn import_with_invalid_line_writes_nothing() {
     let (fake, at) = cluster(1).await;
     let mut text = jsonl((0..100).map(|number| (format!("a/{number:03}"), "v".to_owned())));
     text.extend_from_slice(b"{\"key\":\"b\",\"value\":5}\n");
@@ -173,12 +173,12 @@ async fn import_stops_at_invalid_line() {
 
     let outcome = run(&at, &["-o", "json", "import", path]).await;
     assert_eq!(outcome.code, 2, "{outcome:?}");
-    assert_eq!(outcome.json()["written"], 100, "the summary is still printed");
+    assert_eq!(outcome.json()["written"], 0, "the summary is still printed");
     let error = outcome.error();
     assert_eq!(error["kind"], "bad_input");
     let message = format!("{path} line 101: \"value\" must be a string, not a number");
     assert_eq!(error["error"], json!(message));
-    assert_eq!(fake.contents().len(), 100, "all lines before it and none after");
+    assert_eq!(fake.contents().len(), 0, "not even the lines before it");
 
     let outcome = run(&at, &["-o", "json", "import", "--skip-bad", path]).await;
     assert_eq!(outcome.code, 0, "{outcome:?}");

@@ -28,16 +28,9 @@ pub(super) struct File {
 }
 
 impl File {
-    /// Fails if the file as a whole is unfit. An invalid line ends the check, as it will end the import.
+    /// Fails if the import would stop because of the file.
     pub(super) fn check(&self, source: Lines) -> Result<(), Stop> {
-        let ended = self.read(source, &mut |item| {
-            let is_fatal = matches!(item, Item::Invalid { .. }) && !self.options.skip_bad;
-            if is_fatal { Err(Stop::Cancelled) } else { Ok(()) }
-        });
-        match ended {
-            Ok(()) | Err(Stop::Cancelled) => Ok(()),
-            Err(stop) => Err(stop),
-        }
+        self.read(source, &mut |_item| Ok(()))
     }
 
     /// Sends the lines until the file ends or the receiver is dropped. `checked` is the result of [`check`](Self::check), if any.
@@ -97,9 +90,9 @@ impl File {
                 Ok(())
             }
             Item::Collection(..) => Ok(()),
-            Item::Invalid { place, reason, fix } => {
+            Item::Invalid { place, reason, .. } => {
                 is_complete = false;
-                send(Message::Invalid { place, reason, fix })
+                send(Message::Skipped(place, reason))
             }
             Item::Warning(warning, place, text) => send(Message::Warning(warning, place, text)),
         })?;
@@ -118,6 +111,12 @@ impl File {
         formats::read(source.into_reader(), &self.path, &self.options, &mut |item| {
             if let Item::Entry(place, entry) | Item::Deletion(place, entry) = &item {
                 self.check_form(*place, &entry.key)?;
+            }
+            if let Item::Invalid { place, reason, fix } = &item
+                && !self.options.skip_bad
+            {
+                let hint = format!("{fix}, or pass --skip-bad to skip invalid lines");
+                return Err(Stop::at_place(*place, reason, hint));
             }
             is_empty &= matches!(item, Item::Collection(..) | Item::Warning(..));
             emit(item)

@@ -7,12 +7,11 @@
 //!
 //! Invariants
 //! 1. Lines with the same key are written one after another, in file order.
-//! 2. If it stops at an invalid line, all lines before it are stored, and none after it. If the cluster refuses a line, up to N
-//!    lines after it may be stored as well.
+//! 2. If the cluster refuses a line, all lines before it are stored, and up to N after it may be.
 //! 3. Only acknowledged writes are counted.
 //! 4. No key loses its lease silently: lines of keys that had a lease are skipped and counted, unless `--permanent` is given, and
 //!    a key that has a lease in this cluster keeps it.
-//! 5. A file that is empty, truncated or ambiguous, or repeats a key, is refused before the first write. A large or slow pipe is
+//! 5. A file that is empty, invalid or ambiguous, or repeats a key, is refused before the first write. A large or slow pipe is
 //!    refused as soon as that shows.
 //!
 //! Each write is retried until `--patience` has elapsed, across elections and restarts, but takes effect only once. An import
@@ -69,11 +68,8 @@ enum Message {
     Line(Line),
     /// A line that is skipped because its key had a lease.
     Leased,
-    Invalid {
-        place: Place,
-        reason: String,
-        fix: &'static str,
-    },
+    /// An invalid line, with `--skip-bad`.
+    Skipped(Place, String),
     Warning(Warning, Place, String),
     /// The rest of the file cannot be read.
     Failed(Failure),
@@ -275,12 +271,7 @@ impl Run {
         match message {
             Message::Line(line) => return Ok(Some(line)),
             Message::Leased => self.counts.leased += 1,
-            Message::Invalid { place, reason, fix } => {
-                if !self.skips(place, &reason) {
-                    let hint = format!("{fix}, or pass --skip-bad to skip invalid lines");
-                    return Err(Failure::usage(format!("{} {place}: {reason}", self.name), hint));
-                }
-            }
+            Message::Skipped(place, reason) => self.skip(place, &reason),
             Message::Warning(warning, place, text) => {
                 warning.print(format!("{} {place}: {text}", self.name))
             }
@@ -309,7 +300,8 @@ impl Run {
                 let is_the_lines_fault =
                     matches!(error.kind(), ErrorKind::TooLarge | ErrorKind::BadInput)
                         && error.effect() == Effect::None;
-                if is_the_lines_fault && self.skips(line.place, &error.to_string()) {
+                if is_the_lines_fault && self.skip_bad {
+                    self.skip(line.place, &error.to_string());
                     Ok(())
                 } else if is_the_lines_fault {
                     Err(Failure::Line { place: format!("{} {}", self.name, line.place), error })
@@ -320,13 +312,10 @@ impl Run {
         }
     }
 
-    /// Counts and reports an invalid or refused line if `--skip-bad` was given, and returns whether it was.
-    fn skips(&mut self, place: Place, reason: &str) -> bool {
-        if self.skip_bad {
-            self.counts.skipped += 1;
-            narrate(&format!("skipped {} {place}: {reason}", self.name));
-        }
-        self.skip_bad
+    /// Counts and reports an invalid or refused line.
+    fn skip(&mut self, place: Place, reason: &str) {
+        self.counts.skipped += 1;
+        narrate(&format!("skipped {} {place}: {reason}", self.name));
     }
 }
 
