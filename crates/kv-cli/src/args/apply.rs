@@ -21,11 +21,11 @@ pub(crate) struct Apply {
     /// Delete the keys under the prefix that are not in the file, unless they have a lease.
     #[arg(long)]
     pub(crate) prune: bool,
-    /// Prune up to N keys, and refuse more [default: half of the keys under the prefix].
+    /// Delete up to N keys, by --prune or as surplus items of lists, and refuse more [default: half of the keys under the prefix].
     ///
-    /// Without this option, a prefix of up to three keys may lose more, as long as the file keeps or renames one of them.
-    /// --yes does not imply it.
-    #[arg(long, value_name = "N", requires = "prune")]
+    /// Without this option, lists may always lose five keys, and a prefix of up to three keys may lose more than half, as long as the
+    /// file keeps or renames one of them. --yes does not imply it.
+    #[arg(long, value_name = "N")]
     pub(crate) max_delete: Option<usize>,
     /// Only show the changes; exit code 1 if there are any.
     #[arg(long)]

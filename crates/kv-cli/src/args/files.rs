@@ -29,6 +29,9 @@ pub(crate) struct Import {
     pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) values: ShowValues,
+    /// Delete up to N keys as surplus items of lists, and refuse more [default: five, or half of the lists' keys].
+    #[arg(long, value_name = "N", conflicts_with_all = ["from_etcd", "from_etcd_snapshot"])]
+    pub(crate) max_delete: Option<usize>,
     /// Number of concurrent writes.
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(crate) concurrency: u32,

@@ -1,10 +1,11 @@
 //! The lists that `apply` and `import` find in the store.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use kv_client_core::{Client, Error, prefix};
+use kv_types::{KeyRange, KeyValue};
 use parking_lot::Mutex;
 use serde::de::IgnoredAny;
 use tokio::runtime::Handle;
@@ -12,6 +13,9 @@ use tokio::runtime::Handle;
 use super::import::full_key;
 use crate::args::{KeyForm, Lists, StoredLists};
 use crate::failure::Failure;
+
+/// The number of keys that lists may lose in an ordinary edit, however few remain.
+pub(super) const SMALL_SURPLUS_KEYS: usize = 5;
 
 /// The lists under a prefix. They are read when a file turns out to have one, on the thread that parses it.
 ///
@@ -39,20 +43,19 @@ impl ListsUnder {
 
     async fn read(&self, scope: &[u8]) -> Result<Names, Error> {
         let (mut names, mut stored) = (Names::default(), self.kv.range(prefix(scope)).stream());
+        let mut split = SplitLists::default();
         while let Some(found) = stored.try_next().await? {
-            // A key with a lease, such as `workers/0`, is not from a file.
-            if found.lease != 0 {
-                continue;
-            }
-            if found.value == "{}"
-                || serde_json::from_slice::<Vec<IgnoredAny>>(&found.value).is_ok()
+            if found.lease == 0
+                && (found.value == "{}"
+                    || serde_json::from_slice::<Vec<IgnoredAny>>(&found.value).is_ok())
             {
                 names.json.insert(found.key.to_vec());
             }
-            let lists = indexes(&found.key)
-                .filter(|(list, index)| *index == b"0" && list.len() >= self.prefix.len());
-            names.split.extend(lists.map(|(list, _)| list.to_vec()));
+            split.add(&found);
         }
+        names
+            .split
+            .extend(split.names().filter(|it| it.len() >= self.prefix.len()).map(<[u8]>::to_vec));
         Ok(names)
     }
 }
@@ -82,25 +85,108 @@ impl StoredLists for ListsUnder {
     }
 }
 
-/// Returns the names of the lists that `key` could be a part of, in either layout.
-pub(super) fn enclosing_lists(key: &[u8]) -> impl Iterator<Item = &[u8]> {
-    indexes(key).map(|(list, _)| list).chain([key])
+/// The stored lists that have a key for each item.
+///
+/// Only the indexes 0, 1, 2 and so on, without a gap, make a list. Other numbers are names, such as the ids of orders.
+#[derive(Debug, Default)]
+pub(super) struct SplitLists(BTreeMap<Vec<u8>, Indexes>);
+
+/// The numbers that follow one name.
+#[derive(Debug)]
+struct Indexes {
+    /// The number of distinct ones.
+    count: u64,
+    max: u64,
+    last: u64,
+}
+
+impl SplitLists {
+    /// Reads those under a prefix.
+    pub(super) async fn read(kv: &Client, range: KeyRange) -> Result<Self, Error> {
+        let (mut lists, mut stored) = (Self::default(), kv.range(range).keys_only().stream());
+        while let Some(found) = stored.try_next().await? {
+            lists.add(&found);
+        }
+        Ok(lists)
+    }
+
+    /// Adds the next key in key order, in which the index 0 comes first, and the keys of an item are adjacent.
+    fn add(&mut self, found: &KeyValue) {
+        // A key with a lease, such as `workers/0`, is not from a file.
+        for (name, index) in indexes(&found.key).filter(|_| found.lease == 0) {
+            if let Some(seen) = self.0.get_mut(name) {
+                seen.count += u64::from(index != seen.last);
+                (seen.max, seen.last) = (seen.max.max(index), index);
+            } else if index == 0 {
+                self.0.insert(name.to_vec(), Indexes { count: 1, max: 0, last: 0 });
+            }
+        }
+    }
+
+    fn has_item(&self, name: &[u8], index: u64) -> bool {
+        self.0.get(name).is_some_and(|it| it.max == it.count - 1 && index <= it.max)
+    }
+
+    fn names(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.keys().map(Vec::as_slice).filter(|name| self.has_item(name, 0))
+    }
+
+    /// Returns the names of the lists that `key` is a part of, and its own, since it may be a list in JSON.
+    pub(super) fn enclosing<'a>(&self, key: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
+        indexes(key).filter(|(name, index)| self.has_item(name, *index)).map(|it| it.0).chain([key])
+    }
 }
 
 /// Returns the keys without a lease that hold the list `name`, in either layout.
 pub(super) async fn parts_of(kv: &Client, name: &Bytes) -> Result<Vec<Bytes>, Error> {
     let below = kv.range(prefix([name, &b"/"[..]].concat())).keys_only().stream();
-    let mut found: Vec<_> = below.try_collect().await?;
+    let (mut found, mut lists): (Vec<_>, _) = (below.try_collect().await?, SplitLists::default());
+    found.iter().for_each(|it| lists.add(it));
     found.extend(kv.get(name).await?);
-    found.retain(|it| it.lease == 0 && enclosing_lists(&it.key).any(|list| list == name));
+    found.retain(|it| it.lease == 0 && lists.enclosing(&it.key).any(|list| list == name));
     Ok(found.into_iter().map(|it| it.key).collect())
 }
 
-/// Returns each level of `key` that is a number, with the name before it.
-fn indexes(key: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+/// Returns each level of `key` that is a number, with the name before it. A number such as 007 is [`u64::MAX`], which no list has.
+fn indexes(key: &[u8]) -> impl Iterator<Item = (&[u8], u64)> {
     (0..key.len()).filter(|at| key[*at] == b'/').filter_map(|slash| {
         let level = key[slash + 1..].split(|it| *it == b'/').next()?;
-        (!level.is_empty() && level.iter().all(u8::is_ascii_digit))
-            .then_some((&key[..slash], level))
+        let index = match level {
+            _ if level.is_empty() || !level.iter().all(u8::is_ascii_digit) => return None,
+            [b'0', _, ..] => None,
+            _ => str::from_utf8(level).ok()?.parse().ok(),
+        };
+        Some((&key[..slash], index.unwrap_or(u64::MAX)))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_gapless_indexes_make_a_list() {
+        for (levels, is_list) in [
+            ("0", true),
+            ("0/a 0/b 1 1-x 1/a 10 2 3 4 5 6 7 8 9 note", true),
+            ("1 2", false),
+            ("0 1 1006 2", false),
+            ("0 01 1", false),
+            ("0 99999999999999999999", false),
+        ] {
+            let mut lists = SplitLists::default();
+            for key in levels.split(' ').map(|level| format!("a/{level}").into()) {
+                let value = Bytes::new();
+                lists.add(&KeyValue {
+                    key,
+                    value,
+                    create_revision: 2,
+                    mod_revision: 2,
+                    version: 1,
+                    lease: 0,
+                });
+            }
+            assert_eq!(lists.names().any(|name| name == b"a"), is_list, "{levels}");
+        }
+    }
 }

@@ -38,7 +38,7 @@ pub(crate) async fn apply(global: &Global, mut args: Apply) -> Result<(), Failur
     key_form::check(&kv, &args, &wanted).await?;
     let preview = Preview::new(&mut output, global, args.values);
     let plan = Plan::new(&kv, &args, wanted, preview).await.map_err(Failure::unfinished)?;
-    plan.check_pruning(&args)?;
+    plan.check_deletions(&args)?;
     if plan.kept > 0 {
         let reason = if args.prune {
             "keys with a lease are never pruned"

@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::file::Wanted;
 use crate::args::Apply;
 use crate::changes::Preview;
-use crate::commands::lists::enclosing_lists;
+use crate::commands::lists::{SMALL_SURPLUS_KEYS, SplitLists};
 use crate::failure::Failure;
 use crate::output::cell;
 
@@ -50,6 +50,10 @@ pub(super) struct Plan {
     pruned: Vec<u128>,
     /// The names of the file's lists.
     lists: BTreeSet<Bytes>,
+    /// The stored lists, if the file has any.
+    stored_lists: SplitLists,
+    /// The number of keys that only `--prune` would delete.
+    unpruned: usize,
     /// The size of the writes.
     bytes: usize,
 }
@@ -68,6 +72,8 @@ impl Plan {
             locks: 0,
             pruned: Vec::new(),
             lists: BTreeSet::new(),
+            stored_lists: SplitLists::default(),
+            unpruned: 0,
             bytes: 0,
         }
     }
@@ -82,6 +88,10 @@ impl Plan {
         let range = kv_client_core::prefix(args.prefix.as_bytes());
         let mut stored = kv.range(range.clone()).stream();
         let mut plan = Self { lists: file.lists(), ..Self::empty(range) };
+        if !plan.lists.is_empty() {
+            plan.stored_lists =
+                SplitLists::read(kv, plan.range.clone()).await.map_err(Failure::Read)?;
+        }
         let mut wanted = file.entries.into_iter().peekable();
         loop {
             let current = stored.try_next().await.map_err(Failure::Read)?;
@@ -119,22 +129,27 @@ impl Plan {
         self.created.iter().chain(&self.updated)
     }
 
-    /// Fails if the plan prunes so much that the file is more likely incomplete, or something else, such as an error page.
-    pub(super) fn check_pruning(&self, args: &Apply) -> Result<(), Failure> {
-        let (pruned, retained) = (self.pruned.len(), self.updated.len() + self.unchanged.len());
+    /// Fails if the plan deletes so much that the file is more likely incomplete, or something else, such as an error page.
+    pub(super) fn check_deletions(&self, args: &Apply) -> Result<(), Failure> {
+        let (deleted, pruned) = (self.deleted.len(), self.pruned.len());
+        let retained = self.updated.len() + self.unchanged.len() + self.unpruned;
+        let lost = if deleted - pruned <= SMALL_SURPLUS_KEYS { pruned } else { deleted };
         let renames = || self.created.iter().any(|it| self.pruned.contains(&xxh3_128(&it.value)));
         let is_intended = match args.max_delete {
-            Some(max) => pruned <= max,
-            None if pruned <= retained => true,
-            None => pruned + retained <= SMALL_PREFIX_KEYS && (retained > 0 || renames()),
+            Some(max) => deleted <= max,
+            None if lost <= retained => true,
+            None => lost + retained <= SMALL_PREFIX_KEYS && (retained > 0 || renames()),
         };
         if is_intended {
             return Ok(());
         }
-        let keys = counted((pruned + retained) as u64, "key");
+        let (verb, keys) = (
+            if deleted == pruned { "prune" } else { "delete" },
+            counted((deleted + retained) as u64, "key"),
+        );
         Err(Failure::usage(
-            format!("refusing to prune {pruned} of {keys} under {}", args.prefix),
-            format!("check that the file is complete; if it is, pass --max-delete {pruned}"),
+            format!("refusing to {verb} {deleted} of {keys} under {}", args.prefix),
+            format!("check that the file is complete; if it is, pass --max-delete {deleted}"),
         ))
     }
 
@@ -161,7 +176,8 @@ impl Plan {
             (Some(current), Some(value)) if current.value == *value => (&mut self.unchanged, None),
             (Some(_), Some(_)) => (&mut self.updated, Some("update")),
             (Some(_), None)
-                if lease == 0 && enclosing_lists(key).any(|it| self.lists.contains(it)) =>
+                if lease == 0
+                    && self.stored_lists.enclosing(key).any(|it| self.lists.contains(it)) =>
             {
                 (&mut self.deleted, Some("delete"))
             }
@@ -171,6 +187,7 @@ impl Plan {
             }
             (Some(_), None) => {
                 self.kept += 1;
+                self.unpruned += usize::from(lease == 0);
                 return Ok(());
             }
         };

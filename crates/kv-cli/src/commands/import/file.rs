@@ -1,6 +1,5 @@
 //! [`File`]: checks the file of an import, and turns it into lines. Its methods block.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -8,42 +7,42 @@ use bytes::Bytes;
 use futures::executor::block_on;
 use kv_client_core::Client;
 use kv_jsonl::lines::{self, Lines};
-use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 
+use super::surplus::{Deletions, Surplus};
 use super::{BYTES_AHEAD, Line, Message, full_key, is_skipped};
 use crate::args::{KeyForm, Reading};
-use crate::commands::lists::{enclosing_lists, parts_of};
-use crate::failure::Failure;
 use crate::formats::{self, Collection, Item, Place, Stop};
 use crate::output::cell;
 
 pub(super) struct File {
+    pub(super) kv: Client,
     pub(super) path: PathBuf,
     pub(super) options: Reading,
     /// Empty without `--prefix`.
     pub(super) prefix: String,
     pub(super) form: Option<KeyForm>,
     pub(super) permanent: bool,
+    pub(super) max_delete: Option<usize>,
 }
 
 impl File {
-    /// Fails if the import would stop because of the file.
-    pub(super) fn check(&self, source: Lines) -> Result<(), Stop> {
-        self.read(source, &mut |_item| Ok(()))
+    /// Fails if the import would stop because of the file. Returns the surplus items of its lists.
+    pub(super) fn check(&self, source: Lines) -> Result<Deletions, Stop> {
+        self.read_checking(source, &mut |_item| Ok(()))
     }
 
     /// Sends the lines until the file ends or the receiver is dropped. `checked` is the result of [`check`](Self::check), if any.
     pub(super) fn send(
         mut self,
         source: Lines,
-        checked: Option<Result<(), Stop>>,
-        kv: &Client,
+        checked: Option<Result<Deletions, Stop>>,
         sender: &mpsc::Sender<Message>,
     ) {
         self.options.is_checked = checked.is_some();
-        let ended = checked.unwrap_or(Ok(())).and_then(|()| self.send_lines(source, kv, sender));
-        if let Err(stop) = ended {
+        if let Err(stop) =
+            checked.transpose().and_then(|surplus| self.send_lines(source, surplus, sender))
+        {
             let failure = stop.into_failure(&lines::name(&self.path));
             // The receiver is gone if the import has already failed.
             drop(sender.blocking_send(Message::Failed(failure)));
@@ -53,7 +52,7 @@ impl File {
     fn send_lines(
         &self,
         source: Lines,
-        kv: &Client,
+        surplus: Option<Deletions>,
         sender: &mpsc::Sender<Message>,
     ) -> Result<(), Stop> {
         let budget = Arc::new(Semaphore::new(BYTES_AHEAD as usize));
@@ -65,49 +64,58 @@ impl File {
             let _permit = permit.map_err(|_closed| Stop::Cancelled)?;
             send(Message::Line(Line { place, key, value, _permit }))
         };
-        // The stored parts of the file's lists that it has not replaced so far.
-        let (mut surplus, mut outermost, mut is_complete) = (BTreeMap::new(), Bytes::new(), true);
-        self.read(source, &mut |item| match item {
+        let mut emit = |item| match item {
             Item::Entry(_, entry) | Item::Deletion(_, entry)
                 if is_skipped(&entry.key, entry.lease, self.permanent) =>
             {
                 send(Message::Leased)
             }
             Item::Entry(place, entry) => {
-                let key = self.full_key(&entry.key);
-                surplus.remove(&key);
-                send_line(place, key, Some(entry.value))
+                send_line(place, self.full_key(&entry.key), Some(entry.value))
             }
             Item::Deletion(place, entry) => send_line(place, self.full_key(&entry.key), None),
-            Item::Collection(place, name, Collection::List) => {
-                let name = self.full_key(&name);
-                if !enclosing_lists(&name).any(|it| it == outermost) {
-                    let parts = Handle::current().block_on(parts_of(kv, &name));
-                    let parts = parts.map_err(|error| Stop::Failed(Failure::Import(error)))?;
-                    surplus.extend(parts.into_iter().map(|key| (key, place)));
-                    outermost = name;
-                }
-                Ok(())
-            }
             Item::Collection(..) => Ok(()),
-            Item::Invalid { place, reason, .. } => {
-                is_complete = false;
-                send(Message::Skipped(place, reason))
-            }
+            Item::Invalid { place, reason, .. } => send(Message::Skipped(place, reason)),
             Item::Warning(warning, place, text) => send(Message::Warning(warning, place, text)),
-        })?;
-        // An item that was skipped is not surplus.
-        let mut surplus = surplus.into_iter().filter(|_| is_complete);
-        surplus.try_for_each(|(key, place)| send_line(place, key, None))
+        };
+        let surplus = match surplus {
+            Some(surplus) => self.read(source, &mut emit).map(|()| surplus),
+            None => self.read_checking(source, &mut emit),
+        };
+        surplus?.into_iter().try_for_each(|(key, place)| send_line(place, key, None))
     }
 
-    /// Passes each item to `emit`.
+    /// Like [`read`](Self::read), but also checks the file as a whole, and returns the surplus items of its lists.
+    fn read_checking(
+        &self,
+        source: Lines,
+        emit: &mut dyn FnMut(Item) -> Result<(), Stop>,
+    ) -> Result<Deletions, Stop> {
+        let (mut surplus, mut is_empty) = (Surplus::default(), true);
+        self.read(source, &mut |item| {
+            match &item {
+                Item::Collection(place, name, Collection::List) => {
+                    surplus.add_list(&self.kv, *place, &self.full_key(name))?
+                }
+                Item::Entry(_, entry) => surplus.add_entry(&self.full_key(&entry.key)),
+                Item::Invalid { .. } => surplus.add_skipped(),
+                Item::Collection(..) | Item::Deletion(..) | Item::Warning(..) => {}
+            }
+            is_empty &= matches!(item, Item::Collection(..) | Item::Warning(..));
+            emit(item)
+        })?;
+        if is_empty {
+            return Err(Stop::file("no keys", "check the step that produces it"));
+        }
+        surplus.finish(self.max_delete)
+    }
+
+    /// Passes each item to `emit`. Fails at an invalid one, unless those are skipped.
     fn read(
         &self,
         source: Lines,
         emit: &mut dyn FnMut(Item) -> Result<(), Stop>,
     ) -> Result<(), Stop> {
-        let mut is_empty = true;
         formats::read(source.into_reader(), &self.path, &self.options, &mut |item| {
             if let Item::Entry(place, entry) | Item::Deletion(place, entry) = &item {
                 self.check_form(*place, &entry.key)?;
@@ -118,14 +126,8 @@ impl File {
                 let hint = format!("{fix}, or pass --skip-bad to skip invalid lines");
                 return Err(Stop::at_place(*place, reason, hint));
             }
-            is_empty &= matches!(item, Item::Collection(..) | Item::Warning(..));
             emit(item)
-        })?;
-        if is_empty {
-            Err(Stop::file("no keys", "check the step that produces it"))
-        } else {
-            Ok(())
-        }
+        })
     }
 
     fn full_key(&self, key: &[u8]) -> Bytes {

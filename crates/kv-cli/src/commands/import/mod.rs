@@ -20,6 +20,7 @@
 mod dry_run;
 mod file;
 mod source;
+mod surplus;
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -79,12 +80,13 @@ enum Message {
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     written: u64,
+    deleted: u64,
     skipped: u64,
     leased: u64,
 }
 
 pub(crate) async fn import(global: &Global, args: Import) -> Result<(), Failure> {
-    let Import { file, etcd, mut reading, permanent, prefix, keys: form, .. } = args;
+    let Import { file, etcd, mut reading, permanent, prefix, keys: form, max_delete, .. } = args;
     let Some(file) = file else { return super::etcd::import(global, etcd, args.patience).await };
     let mut output = Output::new(global.output)?;
     let name = lines::name(&file);
@@ -94,7 +96,8 @@ pub(crate) async fn import(global: &Global, args: Import) -> Result<(), Failure>
     reading.stored_lists = Some(Arc::new(ListsUnder::new(&kv, &prefix, form)));
     reading.falls_back_to_json = prefix.is_empty();
     let skip_bad = reading.skip_bad;
-    let file = File { path: file, options: reading, prefix, form, permanent };
+    let file =
+        File { kv: kv.clone(), path: file, options: reading, prefix, form, permanent, max_delete };
     let opened = spawn_blocking(move || {
         let source = Source::open(&file.path)?;
         let first_pass = source.is_repeatable().then(|| source.lines()).transpose()?;
@@ -106,8 +109,8 @@ pub(crate) async fn import(global: &Global, args: Import) -> Result<(), Failure>
         .unwrap_or_else(|error| Err(io::Error::from(error)));
     let (file, checked, source) = opened.map_err(|error| Failure::io(name.clone(), error))?;
     let (size, bytes_read) = (source.bytes(), source.bytes_read());
-    let ((sender, lines), reader) = (mpsc::channel(LINES_AHEAD), kv.clone());
-    drop(spawn_blocking(move || file.send(source, checked, &reader, &sender)));
+    let (sender, lines) = mpsc::channel(LINES_AHEAD);
+    drop(spawn_blocking(move || file.send(source, checked, &sender)));
 
     let start = Instant::now();
     let mut run = Run {
@@ -131,12 +134,12 @@ pub(crate) async fn import(global: &Global, args: Import) -> Result<(), Failure>
     summarise(&mut output, run.counts, start.elapsed())?;
     ended?;
     // Every line was skipped.
-    if run.counts.written == 0 { Err(Failure::No) } else { Ok(()) }
+    if run.counts.written + run.counts.deleted == 0 { Err(Failure::No) } else { Ok(()) }
 }
 
 /// Prints the totals, even if the import failed.
 fn summarise(output: &mut Output, counts: Counts, elapsed: Duration) -> Result<(), Failure> {
-    let Counts { written, skipped, leased } = counts;
+    let Counts { written, deleted, skipped, leased } = counts;
     let seconds = elapsed.as_secs_f64();
     #[expect(
         clippy::cast_possible_truncation,
@@ -145,8 +148,9 @@ fn summarise(output: &mut Output, counts: Counts, elapsed: Duration) -> Result<(
         reason = "the rate is only displayed"
     )]
     let rate = (written as f64 / seconds.max(0.001)) as u64;
+    let deletions = if deleted > 0 { format!("{deleted} deleted, ") } else { String::new() };
     narrate(&format!(
-        "{written} rows written, {skipped} skipped, in {} ({rate} rows/s)",
+        "{written} rows written, {deletions}{skipped} skipped, in {} ({rate} rows/s)",
         seconds_text(elapsed)
     ));
     report_leased(leased);
@@ -158,6 +162,7 @@ fn summarise(output: &mut Output, counts: Counts, elapsed: Duration) -> Result<(
                 .with("skipped", skipped)
                 .with("seconds", milliseconds)
                 .with("leased", leased);
+            let object = if deleted > 0 { object.with("deleted", deleted) } else { object };
             output.line(&object.to_line())?;
         }
         Format::Plain | Format::Raw => output.line(&written.to_string())?,
@@ -293,7 +298,10 @@ impl Run {
     fn record_result(&mut self, (line, result): Completed) -> Result<(), Failure> {
         match result {
             Ok(()) => {
-                self.counts.written += 1;
+                match line.value {
+                    Some(_) => self.counts.written += 1,
+                    None => self.counts.deleted += 1,
+                }
                 Ok(())
             }
             Err(error) => {
