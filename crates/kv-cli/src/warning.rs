@@ -23,6 +23,8 @@ pub(crate) enum Warning {
     AmbiguousInput,
     /// An import without `--prefix` has a list, and finds none to follow.
     ListInJson,
+    /// A new list takes the layout of lists that the file does not have.
+    InferredLayout,
     /// A dry run exceeds a default limit.
     NodeLimits,
     /// A new limit is below the usage.
@@ -114,6 +116,7 @@ mod tests {
             IgnoredInput: "The store has no place for it, and the file keeps it. An expiry is an error.",
             AmbiguousInput: "Such text is valid and common, as a password with a `$` is, and is stored as the format defines.",
             ListInJson: "Such an import copies the entries of a file, and JSON keeps a list whole. Configuration has a prefix.",
+            InferredLayout: "The readers of a prefix expect the one layout that its lists have, and no stored list changes its own.",
             NodeLimits: "Only the nodes know their settings, and they refuse the real run as a whole.",
             OverLimit: "The limit applies, and only the owner can choose what to delete.",
             OverlappingPermission: "The other permission was granted on its own, and is removed on its own.",

@@ -97,8 +97,20 @@ pub(crate) enum Lists {
 
 /// The source of the default of `--lists`: the lists that the destination of a file already has.
 pub(crate) trait StoredLists: fmt::Debug + Send + Sync {
-    /// Returns the layout of the list at the file's `name`, or else the one that all lists share. May block.
-    fn layout(&self, name: &[u8]) -> Result<Option<Lists>, Failure>;
+    /// Returns the layout for the file's list `name`. It depends on the names that were passed earlier. May block.
+    fn layout(&self, name: &[u8]) -> Result<Layout, Failure>;
+}
+
+/// A layout, by the evidence for it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Layout {
+    /// The user has chosen it, or the list itself is stored in it.
+    Known(Lists),
+    /// The file's other lists are stored in it.
+    Shared(Lists),
+    /// Only lists that the file does not have are stored in it.
+    Likely(Lists),
+    Unknown,
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]

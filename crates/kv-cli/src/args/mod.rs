@@ -44,8 +44,8 @@ pub(crate) use self::backup::{Backup, BackupRestore, BackupRun, BackupVerify, Su
 pub(crate) use self::cluster::{Addresses, Bench, Member, Members, Status, UpgradeStep, Workload};
 pub(crate) use self::coordination::{Lease, Lock, Locks, Watch};
 pub(crate) use self::files::{
-    CsvOptions, CutOverMode, Export, ExportFormat, FileFormat, FromEtcd, Identities, Import, Lists,
-    Nulls, Reading, RestoreOptions, Snapshot, StoredLists,
+    CsvOptions, CutOverMode, Export, ExportFormat, FileFormat, FromEtcd, Identities, Import,
+    Layout, Lists, Nulls, Reading, RestoreOptions, Snapshot, StoredLists,
 };
 pub(crate) use self::global::{Format, Global};
 pub(crate) use self::history::{At, Diff, Filters, FromBackup, Liberties, Log, Revert};

@@ -11,7 +11,7 @@ use serde::de::IgnoredAny;
 use tokio::runtime::Handle;
 
 use super::import::full_key;
-use crate::args::{KeyForm, Lists, StoredLists};
+use crate::args::{KeyForm, Layout, Lists, StoredLists};
 use crate::failure::Failure;
 
 /// The number of keys that lists may lose in an ordinary edit, however few remain.
@@ -27,6 +27,8 @@ pub(super) struct ListsUnder {
     form: Option<KeyForm>,
     /// The prefix that was read last, and its lists.
     names: Mutex<Option<(Vec<u8>, Names)>>,
+    /// For each prefix, the layouts in which the file's lists are stored.
+    shared: Mutex<BTreeMap<Vec<u8>, Layouts>>,
 }
 
 /// The keys of lists, by their layout.
@@ -36,9 +38,32 @@ struct Names {
     split: BTreeSet<Vec<u8>>,
 }
 
+/// A set of layouts.
+#[derive(Clone, Copy, Debug, Default)]
+struct Layouts {
+    json: bool,
+    split: bool,
+}
+
+impl Layouts {
+    const fn only(self) -> Option<Lists> {
+        match (self.json, self.split) {
+            (true, false) => Some(Lists::Json),
+            (false, true) => Some(Lists::Keys),
+            _ => None,
+        }
+    }
+}
+
 impl ListsUnder {
     pub(super) fn new(kv: &Client, prefix: &str, form: Option<KeyForm>) -> Self {
-        Self { kv: kv.clone(), prefix: prefix.to_owned(), form, names: Mutex::new(None) }
+        Self {
+            kv: kv.clone(),
+            prefix: prefix.to_owned(),
+            form,
+            names: Mutex::default(),
+            shared: Mutex::default(),
+        }
     }
 
     async fn read(&self, scope: &[u8]) -> Result<Names, Error> {
@@ -61,7 +86,7 @@ impl ListsUnder {
 }
 
 impl StoredLists for ListsUnder {
-    fn layout(&self, name: &[u8]) -> Result<Option<Lists>, Failure> {
+    fn layout(&self, name: &[u8]) -> Result<Layout, Failure> {
         let scope = match self.prefix.as_bytes() {
             [] => name.split_inclusive(|it| *it == b'/').next().unwrap_or(name),
             prefix => prefix,
@@ -74,14 +99,22 @@ impl StoredLists for ListsUnder {
                 other.insert((scope.to_vec(), read))
             }
         };
-        let only = |is_json, is_split| match (is_json, is_split) {
-            (true, false) => Some(Lists::Json),
-            (false, true) => Some(Lists::Keys),
-            _ => None,
+        let (key, mut shared) = (full_key(&self.prefix, self.form, name), self.shared.lock());
+        if let Some(own) =
+            (Layouts { json: json.contains(&*key), split: split.contains(&*key) }).only()
+        {
+            let seen = shared.entry(scope.to_vec()).or_default();
+            seen.json |= own == Lists::Json;
+            seen.split |= own == Lists::Keys;
+            return Ok(Layout::Known(own));
+        }
+        let layout = match shared.get(scope) {
+            Some(seen) => seen.only().map(Layout::Shared),
+            None => Layouts { json: !json.is_empty(), split: !split.is_empty() }
+                .only()
+                .map(Layout::Likely),
         };
-        let key = full_key(&self.prefix, self.form, name);
-        let own = only(json.contains(&*key), split.contains(&*key));
-        Ok(own.or(only(!json.is_empty(), !split.is_empty())))
+        Ok(layout.unwrap_or(Layout::Unknown))
     }
 }
 

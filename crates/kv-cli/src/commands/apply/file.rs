@@ -9,7 +9,7 @@ use kv_client_core::KEY_BYTES_MAX;
 use kv_jsonl::lines::{self, Lines};
 use kv_units::counted;
 
-use crate::args::{Apply, KeyForm, Lists, Reading};
+use crate::args::{Apply, KeyForm, Layout, Lists, Reading};
 use crate::commands::import::{full_key, is_skipped};
 use crate::failure::Failure;
 use crate::formats::{self, Collection, EMPTY_MAP_FIX, Entry, Item, LAYOUT_FIX, Stop};
@@ -99,12 +99,17 @@ impl Wanted {
             match formats::layout(&args.reading, written)
                 .map_err(|stop| stop.into_failure("the files"))?
             {
-                None => return Err(Failure::usage(problem, LAYOUT_FIX)),
-                Some(Lists::Keys) => return Err(Failure::usage(problem, EMPTY_MAP_FIX)),
-                Some(Lists::Json) if *kind == Collection::EmptyMap => {
+                Layout::Known(Lists::Keys) | Layout::Shared(Lists::Keys) => {
+                    return Err(Failure::usage(problem, EMPTY_MAP_FIX));
+                }
+                // Its fields were all skipped.
+                _ if *kind == Collection::Map => {}
+                Layout::Known(Lists::Json) | Layout::Shared(Lists::Json) => {
                     self.entries.insert(name.clone(), "{}".into());
                 }
-                Some(Lists::Json) => {}
+                Layout::Likely(_) | Layout::Unknown => {
+                    return Err(Failure::usage(problem, LAYOUT_FIX));
+                }
             }
         }
         Ok(())

@@ -8,7 +8,7 @@ use kv_client_core::KEY_BYTES_MAX;
 use serde::de::IgnoredAny;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::args::{Lists, Nulls, Reading};
+use crate::args::{Layout, Lists, Nulls, Reading};
 use crate::formats::layout::{LAYOUT_FIX, layout};
 use crate::formats::sink::{Collection, Entry, Invalid, Item, Place, Sink, Stop, excerpt};
 use crate::warning::Warning;
@@ -21,7 +21,7 @@ pub(super) const NAMES_MAX: usize = 1_000_000;
 const NULL_FIX: &str = "put the value in quotes, or choose --nulls empty or --nulls skip";
 pub(crate) const EMPTY_MAP_FIX: &str = "write `true` if it turns a feature on, as Traefik's `tls` does; otherwise remove it, or write \"{}\" in quotes";
 const DOCUMENTS_FIX: &str = "merge them into one, or save each as a file, and pass those that you need to `kvctl apply`: later files override earlier ones";
-const EXPORTED_JSON_HINT: &str = "this export has a JSON list or {} as a string, which stays one value; remove its quotes, and those of any others, for --lists keys to apply";
+const EXPORTED_JSON_HINT: &str = "this export has a JSON list or {} as a string, which stays one value; remove its quotes, and those of any others, to give each item a key";
 pub(super) const TAG_FIX: &str =
     "remove the tag; if the ! belongs to the value, put all of it in quotes";
 
@@ -56,12 +56,23 @@ impl Names {
     }
 }
 
+/// The purpose of a pass over a file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pass {
+    /// It finds the lists that are stored already, since a new list follows those that come after it too.
+    Survey {
+        has_new_list: bool,
+    },
+    Final,
+}
+
 /// The receiver of a file's fields.
 pub(super) struct Keys<'a, 'b> {
     options: &'a Reading,
     pub(super) sink: &'a mut Sink<'b>,
     /// Whether `kvctl export` wrote the file. It cannot tell a list that was stored as JSON from a string.
     pub(super) is_export: bool,
+    pub(super) pass: Pass,
     /// The names of the enclosing maps, each followed by a slash.
     path: String,
     depth: usize,
@@ -77,6 +88,7 @@ impl<'a, 'b> Keys<'a, 'b> {
             options,
             sink,
             is_export: false,
+            pass: Pass::Final,
             path: String::new(),
             depth: 0,
             siblings: Names::default(),
@@ -92,18 +104,40 @@ impl<'a, 'b> Keys<'a, 'b> {
     /// Returns whether each item of a list in the current map gets a key.
     pub(super) fn splits_list(&mut self, line: u64, name: &str) -> Result<bool, Stop> {
         let key = format!("{}{name}", self.path);
-        if self.options.falls_back_to_json && layout(self.options, key.as_bytes())?.is_none() {
+        let layout = self.stored_layout(&key)?;
+        if layout == Layout::Unknown && self.options.falls_back_to_json {
             let text = format!("lists are stored in JSON; {LAYOUT_FIX}");
             return self.sink.warn(Warning::ListInJson, Place::line(line), &text).map(|()| false);
         }
-        Ok(self.layout(line, &key, "list")? == Lists::Keys)
+        Ok(self.choose(layout, line, &key, "list")? == Lists::Keys)
     }
 
-    fn layout(&self, line: u64, key: &str, kind: &str) -> Result<Lists, Stop> {
-        layout(self.options, key.as_bytes())?.ok_or_else(|| {
-            let reason = format!("cannot tell how to store the {kind} {:?}", excerpt(key));
-            Stop::at(line, reason, LAYOUT_FIX)
+    fn stored_layout(&mut self, key: &str) -> Result<Layout, Stop> {
+        Ok(match (layout(self.options, key.as_bytes())?, &mut self.pass) {
+            (known @ Layout::Known(_), _) => known,
+            (_, Pass::Survey { has_new_list }) => {
+                *has_new_list = true;
+                Layout::Known(Lists::Json)
+            }
+            (layout, Pass::Final) => layout,
         })
+    }
+
+    fn choose(&mut self, layout: Layout, line: u64, key: &str, kind: &str) -> Result<Lists, Stop> {
+        match layout {
+            Layout::Known(lists) | Layout::Shared(lists) => Ok(lists),
+            Layout::Likely(lists) => {
+                let how = if lists == Lists::Keys { "with a key per item" } else { "in JSON" };
+                let text = format!(
+                    "new lists are stored {how}, like the others under the prefix; to choose, pass --lists keys or --lists json"
+                );
+                self.sink.warn(Warning::InferredLayout, Place::line(line), &text).map(|()| lists)
+            }
+            Layout::Unknown => {
+                let reason = format!("cannot tell how to store the {kind} {:?}", excerpt(key));
+                Err(Stop::at(line, reason, LAYOUT_FIX))
+            }
+        }
     }
 
     /// Starts a document. Only one may have keys: merged profiles, as in Spring, would each apply everywhere.
@@ -145,7 +179,12 @@ impl<'a, 'b> Keys<'a, 'b> {
                 Ok(())
             };
         }
-        if self.layout(line, &key, "empty map")? == Lists::Keys {
+        let layout = self.stored_layout(&key)?;
+        // In JSON, a map whose fields were all skipped has no key either, so there is nothing to ask.
+        if fields > 0 && matches!(layout, Layout::Likely(_) | Layout::Unknown) {
+            return Ok(());
+        }
+        if self.choose(layout, line, &key, "empty map")? == Lists::Keys {
             let problem = "is a map without values, so no key would show that it exists";
             return self.emit(line, key, Value::Invalid { problem, fix: EMPTY_MAP_FIX });
         }
@@ -208,8 +247,10 @@ impl<'a, 'b> Keys<'a, 'b> {
             self.sink.item(Item::Collection(place, key.clone().into(), Collection::JsonList))?;
         }
         if self.is_export
-            && self.options.lists == Some(Lists::Keys)
             && matches!(&value, Value::Text(text) if is_stored_collection(text))
+            && let Layout::Known(Lists::Keys)
+            | Layout::Shared(Lists::Keys)
+            | Layout::Likely(Lists::Keys) = self.stored_layout(&key)?
         {
             self.sink.warn(Warning::AmbiguousInput, place, EXPORTED_JSON_HINT)?;
         }

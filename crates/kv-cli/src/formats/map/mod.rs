@@ -15,7 +15,7 @@ use std::io::Read as _;
 
 pub(super) use self::env::is_assignment;
 pub(crate) use self::keys::EMPTY_MAP_FIX;
-use self::keys::Keys;
+use self::keys::{Keys, Pass};
 use super::census::refuse_repeats;
 use super::input::{HEAD_BYTES, Input};
 use super::sink::{Item, Place, Sink, Stop};
@@ -104,6 +104,20 @@ fn check(
     options: &Reading,
     read: impl Fn(&mut Keys<'_, '_>) -> Result<(), Stop>,
 ) -> (Option<Item>, Result<(), Stop>) {
+    let mut pass = Pass::Survey { has_new_list: false };
+    let surveyed = check_once(options, &mut pass, &read);
+    if pass == (Pass::Survey { has_new_list: true }) {
+        check_once(options, &mut Pass::Final, &read)
+    } else {
+        surveyed
+    }
+}
+
+fn check_once(
+    options: &Reading,
+    pass: &mut Pass,
+    read: impl Fn(&mut Keys<'_, '_>) -> Result<(), Stop>,
+) -> (Option<Item>, Result<(), Stop>) {
     let mut invalid = None;
     let mut keep_invalid = |item| {
         if matches!(item, Item::Invalid { .. }) && !options.skip_bad {
@@ -113,7 +127,12 @@ fn check(
         Ok(())
     };
     let ended = refuse_repeats(options, &mut keep_invalid, |emit| {
-        read(&mut Keys::new(options, &mut Sink::new(emit, options)))
+        let mut sink = Sink::new(emit, options);
+        let mut keys = Keys::new(options, &mut sink);
+        keys.pass = *pass;
+        let ended = read(&mut keys);
+        *pass = keys.pass;
+        ended
     });
     (invalid, ended)
 }
