@@ -13,10 +13,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use kv_diff::revert::{self, Action, Verdict};
 use kv_types::{
     Check, Compare, CompareKeys, Fault, KeyRange, KeyValue, Relation, Transaction,
     TransactionOperation,
-    revert::{self, Action, Verdict},
 };
 use serde_json::{Value, json};
 
@@ -159,23 +159,17 @@ impl Plan {
         [now, then]: [Option<&KeyValue>; 2],
     ) -> Result<Option<(Action, u64)>, Fault> {
         let current_lease = now.map_or(0, |it| it.lease);
-        // Looking a lease up is asynchronous, so it follows below.
-        Ok(match revert::plan(key, now, then, |_lease| false) {
-            Verdict::Write { action, lease }
-                if lease == 0
-                    || lease == current_lease
-                    || !self.has_ended(store, lease).await? =>
-            {
-                Some((action, lease))
+        let mut verdict = revert::plan(key, now, then, self.has_expired(store, [now, then]).await?);
+        if verdict == Verdict::Expired {
+            self.expired += 1;
+            if query.flag("permanent") {
+                verdict = revert::permanently(now);
             }
-            Verdict::Write { .. } | Verdict::Expired
-                if now.map(|it| &it.value) != then.map(|it| &it.value) =>
-            {
-                self.expired += 1;
-                let action = if now.is_some() { Action::Update } else { Action::Create };
-                query.flag("permanent").then_some((action, 0))
-            }
-            Verdict::Write { .. } | Verdict::Expired | Verdict::Unchanged => {
+        }
+        Ok(match verdict {
+            Verdict::Write { action, lease } => Some((action, lease)),
+            Verdict::Expired => None,
+            Verdict::Unchanged => {
                 self.undone.insert(key.clone());
                 None
             }
@@ -191,7 +185,16 @@ impl Plan {
         })
     }
 
-    async fn has_ended(&mut self, store: &Store<'_>, lease: u64) -> Result<bool, Fault> {
+    /// Returns whether the old value had a lease that has ended.
+    async fn has_expired(
+        &mut self,
+        store: &Store<'_>,
+        versions: [Option<&KeyValue>; 2],
+    ) -> Result<bool, Fault> {
+        let [current, lease] = versions.map(|it| it.map_or(0, |it| it.lease));
+        if [0, current].contains(&lease) {
+            return Ok(false);
+        }
         if let Some(has_ended) = self.has_ended.get(&lease) {
             return Ok(*has_ended);
         }

@@ -9,11 +9,9 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_backup::{continuous::Values, lease_ttls};
 use kv_client_core::{Client, ErrorKind, Stamp, transaction as txn};
+use kv_diff::revert::{self, Verdict};
 use kv_kubernetes::is_being_deleted;
-use kv_types::{
-    Change, KeyValue,
-    revert::{self, Action, Verdict},
-};
+use kv_types::{Change, KeyValue};
 use kv_units::counted;
 
 use super::selection::Selection;
@@ -249,6 +247,11 @@ impl Planner<'_> {
         Ok(())
     }
 
+    /// Returns whether an old value had a lease that has ended.
+    fn has_expired(&self, then: Option<&KeyValue>) -> bool {
+        then.is_some_and(|it| self.leases.get(&it.lease) == Some(&Lease::Missing))
+    }
+
     /// Returns whether the user may attach `key` to a lease. One refusal would fail the whole transaction.
     async fn may_use(&mut self, lease: u64, key: &Bytes) -> bool {
         if let Some(known @ (Lease::Usable | Lease::Foreign)) = self.leases.get(&lease) {
@@ -269,16 +272,10 @@ impl Planner<'_> {
         now: Option<KeyValue>,
         then: Option<KeyValue>,
     ) -> Result<Fate, Failure> {
-        let has_ended = |lease| self.leases.get(&lease) == Some(&Lease::Missing);
-        let had_lease = then.as_ref().is_some_and(|then| then.lease != 0);
-        let mut verdict = revert::plan(key, now.as_ref(), then.as_ref(), has_ended);
-        if self.is_permanent && verdict == Verdict::Expired {
-            verdict = Verdict::Write { action: Action::Create, lease: 0 };
-        } else if !self.is_permanent
-            && had_lease
-            && matches!(verdict, Verdict::Write { lease: 0, .. })
-        {
-            verdict = Verdict::Expired;
+        let has_expired = self.has_expired(then.as_ref());
+        let mut verdict = revert::plan(key, now.as_ref(), then.as_ref(), has_expired);
+        if verdict == Verdict::Expired && self.is_permanent {
+            verdict = revert::permanently(now.as_ref());
         }
         self.exceptions.locks += u64::from(verdict == Verdict::Lock);
         self.exceptions.expired += u64::from(verdict == Verdict::Expired);

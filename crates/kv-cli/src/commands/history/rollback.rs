@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kv_backup::lease_ttls;
 use kv_client_core::{Client, only};
+use kv_diff::revert::{self, Verdict};
 use kv_types::Change;
 
 use super::source::{History, Stamps};
@@ -30,16 +31,20 @@ pub(crate) async fn old_value(
     };
     let current = kv.get(key).await.map_err(Failure::Read)?;
     if put.ttl.is_none() && put.lease.is_none() {
+        let leases = BTreeSet::from_iter((old.lease != 0).then_some(old.lease));
+        let has_ended =
+            !lease_ttls(kv, leases).await.map_err(Failure::Read)?.contains_key(&old.lease);
         put.keep_lease = current.as_ref().is_some_and(|it| it.lease != 0);
-        if !put.keep_lease && old.lease != 0 {
-            let live = lease_ttls(kv, BTreeSet::from([old.lease])).await.map_err(Failure::Read)?;
-            put.lease = live.contains_key(&old.lease).then_some(old.lease);
-            if put.lease.is_none() && !put.liberties.permanent {
+        match revert::plan(key, current.as_ref(), Some(&old), has_ended) {
+            _ if put.keep_lease => {}
+            Verdict::Write { lease, .. } => put.lease = (lease != 0).then_some(lease),
+            Verdict::Expired | Verdict::Lock if !put.liberties.permanent => {
                 return Err(Failure::usage(
                     "the value had a lease, which has ended or is not yours; nothing was changed",
                     "pass --ttl or --lease, or --permanent for a value that never expires",
                 ));
             }
+            Verdict::Expired | Verdict::Lock | Verdict::Owned | Verdict::Unchanged => {}
         }
     }
     if !put.liberties.partial && current.is_none_or(|it| it.value != old.value) {
