@@ -24,3 +24,9 @@ pub fn plan(
 pub const fn permanently(now: Option<&KeyValue>) -> Verdict {
     Verdict::Write { action: if now.is_some() { Action::Update } else { Action::Create }, lease: 0 }
 }
+
+/// Returns whether a revert that skips a key thereby splits no transaction, because the key would be gone anyway.
+#[must_use]
+pub const fn is_gone_anyway(verdict: Verdict, now: Option<&KeyValue>) -> bool {
+    matches!((verdict, now), (Verdict::Lock, _) | (Verdict::Expired, None))
+}

@@ -170,6 +170,25 @@ fn undo_keeps_the_expiry_and_needs_a_selection() {
 }
 
 #[test]
+fn keys_that_would_be_gone_anyway_split_no_undo() {
+    Setup::nodes(1).run(async |cluster| {
+        let (kv, visitor) = (cluster.client(), visit(cluster, 1));
+        let _held = kv.etcd_lock("a/job").acquire().await.unwrap();
+        let lease = kv.lease(Duration::from_secs(600)).await.unwrap();
+        for key in ["a/gone", "a/worker"] {
+            kv.put(key, "1").lease(&lease).await.unwrap();
+        }
+        let after = kv.put("a/config", "1").await.unwrap().revision;
+        kv.delete(prefix("a/")).await.unwrap();
+        lease.revoke().await.unwrap();
+        kv.put("a/worker", "2").ttl(Duration::from_secs(600)).await.unwrap();
+        let plan = visitor.get(&format!("undo?prefix=a/&after={after}")).await;
+        assert_eq!([&plan["locks"], &plan["expired"], &plan["owned"]], [1, 1, 1]);
+        assert_eq!(plan["split"], Value::Null);
+    });
+}
+
+#[test]
 fn a_node_without_a_leader_shows_its_own_copy() {
     Setup::nodes(2).run(async |cluster| {
         let leader = cluster.leader().await;

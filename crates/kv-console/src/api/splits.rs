@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kv_types::Fault;
+use kv_types::{Change, Fault};
 use serde_json::{Value, json};
 
 use super::{base64, store::Store};
@@ -28,11 +28,11 @@ impl Split {
     }
 }
 
-/// Looks in `revisions` for a change to a key that is not `undone`, among all keys that the visitor may read.
+/// Looks in `revisions` for a change that `stays`, among all keys that the visitor may read.
 pub(super) async fn find(
     store: &Store<'_>,
     revisions: &BTreeSet<u64>,
-    undone: &BTreeSet<Bytes>,
+    stays: impl Fn(&Change) -> bool,
 ) -> Result<Option<Split>, Fault> {
     let (ranges, mut next) = (store.readable(), revisions.first());
     for _ in 0..READS_MAX {
@@ -42,7 +42,7 @@ pub(super) async fn find(
             page => page?,
         };
         let mut in_revisions = changes.into_iter().filter(|it| revisions.contains(&it.revision));
-        if let Some(kept) = in_revisions.find(|it| !undone.contains(&it.key)) {
+        if let Some(kept) = in_revisions.find(&stays) {
             return Ok(Some(Split::Found { revision: kept.revision, key: kept.key }));
         }
         next = revisions.range(upto + 1..).next();

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use kv_diff::revert::{self, Action, Verdict};
 use kv_types::{
-    Check, Compare, CompareKeys, Fault, KeyRange, KeyValue, Relation, Transaction,
+    Change, Check, Compare, CompareKeys, Fault, KeyRange, KeyValue, Relation, Transaction,
     TransactionOperation,
 };
 use serde_json::{Value, json};
@@ -47,8 +47,10 @@ struct Plan {
     expired: usize,
     /// The number of keys that are written only with `owned`.
     owned: usize,
-    /// The keys that end up as they were before the period.
+    /// The keys that end up as they were before the period, or would be gone anyway.
     undone: BTreeSet<Bytes>,
+    /// The keys whose old values have expired, so that a deletion of them makes no difference.
+    outlived: BTreeSet<Bytes>,
     /// The revisions that the steps take back, or `None` if there were too many changes to list them.
     revisions: Option<BTreeSet<u64>>,
     /// Whether each lease that was looked up has ended.
@@ -127,12 +129,15 @@ impl Plan {
         for (key, changes) in changed {
             let at = async |at| store.get(&key, Some(at)).await.map(|(item, _memory)| item);
             let now = at(revision).await?;
+            let then = at(after).await?;
+            let versions = [now.as_ref(), then.as_ref()];
+            if plan.has_expired(store, versions).await? {
+                plan.outlived.insert(key.clone());
+            }
             if upto < revision && revision_of(&at(upto).await?) != revision_of(&now) {
                 plan.changed_later += 1;
                 continue;
             }
-            let then = at(after).await?;
-            let versions = [now.as_ref(), then.as_ref()];
             let Some((action, lease)) = plan.decide(store, query, &key, versions).await? else {
                 continue;
             };
@@ -166,13 +171,12 @@ impl Plan {
                 verdict = revert::permanently(now);
             }
         }
+        if verdict == Verdict::Unchanged || revert::is_gone_anyway(verdict, now) {
+            self.undone.insert(key.clone());
+        }
         Ok(match verdict {
             Verdict::Write { action, lease } => Some((action, lease)),
-            Verdict::Expired => None,
-            Verdict::Unchanged => {
-                self.undone.insert(key.clone());
-                None
-            }
+            Verdict::Expired | Verdict::Unchanged => None,
             Verdict::Owned => {
                 self.owned += 1;
                 let write = then.map_or((Action::Delete, 0), |_| (Action::Update, current_lease));
@@ -204,8 +208,12 @@ impl Plan {
     }
 
     async fn split(&self, store: &Store<'_>) -> Result<Option<Split>, Fault> {
+        let stays = |change: &Change| {
+            let is_moot = change.now.is_none() && self.outlived.contains(&change.key);
+            !is_moot && !self.undone.contains(&change.key)
+        };
         match &self.revisions {
-            Some(revisions) => splits::find(store, revisions, &self.undone).await,
+            Some(revisions) => splits::find(store, revisions, stays).await,
             None => Ok((!self.steps.is_empty()).then_some(Split::Possible)),
         }
     }

@@ -142,6 +142,7 @@ pub(super) async fn plan(
             let grows = size(&then) > size(&now);
             let is_as_it_was =
                 now.as_ref().map(|it| &it.value) == then.as_ref().map(|it| &it.value);
+            let has_expired = planner.has_expired(then.as_ref());
             let fate = if !damage.is_superseded {
                 planner.undo(&key, now, then).await?
             } else if is_as_it_was {
@@ -152,6 +153,7 @@ pub(super) async fn plan(
                 planner.preview.push("keep", &key, now.as_ref(), None)?;
                 Fate::Kept
             };
+            let fate = if fate == Fate::Kept && has_expired { Fate::Reused } else { fate };
             if let Fate::Written { lease } = fate {
                 steps.push((index, lease, grows));
             }
@@ -159,7 +161,7 @@ pub(super) async fn plan(
         }
     }
     planner.finish()?;
-    let keeps_changes = fates.contains(&Fate::Kept);
+    let keeps_changes = fates.iter().any(|it| matches!(it, Fate::Gone | Fate::Reused | Fate::Kept));
     if !liberties.partial && selection.may_split_transactions(keeps_changes) {
         let written = steps.iter().map(|(index, ..)| damaged[*index].1.changes);
         let revisions = written.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
@@ -282,6 +284,7 @@ impl Planner<'_> {
         let (action, lease) = match verdict {
             Verdict::Write { action, lease } => (action, lease),
             Verdict::Unchanged => return Ok(Fate::Unchanged),
+            _ if revert::is_gone_anyway(verdict, now.as_ref()) => return Ok(Fate::Gone),
             Verdict::Lock | Verdict::Expired => return Ok(Fate::Kept),
             Verdict::Owned => {
                 self.exceptions.owned += 1;

@@ -16,6 +16,10 @@ pub(super) enum Fate {
     Written { lease: u64 },
     /// The key is as it was before anyway.
     Unchanged,
+    /// The key belongs to a lock, or is gone with its lease, so it is no part of the state to restore.
+    Gone,
+    /// The key stays, but its old value has expired, so only a deletion of it makes no difference.
+    Reused,
     /// The change stays.
     Kept,
 }
@@ -33,15 +37,16 @@ struct Splits {
 }
 
 impl Splits {
-    fn add(&mut self, revision: u64, key: Bytes, fate: Fate) {
+    fn add(&mut self, Change { revision, key, now, .. }: Change, fate: Fate) {
         if revision != self.revision {
             (self.revision, self.is_undone, self.kept) = (revision, false, None);
         }
         let was_split = self.is_undone && self.kept.is_some();
         match fate {
             Fate::Written { .. } => self.is_undone = true,
-            Fate::Kept => self.kept = self.kept.take().or(Some(key)),
-            Fate::Unchanged => {}
+            Fate::Reused if now.is_none() => {}
+            Fate::Reused | Fate::Kept => self.kept = self.kept.take().or(Some(key)),
+            Fate::Unchanged | Fate::Gone => {}
         }
         if let Some(kept) = self.kept.as_ref().filter(|_| self.is_undone && !was_split) {
             self.count += 1;
@@ -59,9 +64,9 @@ pub(super) async fn refuse_splits(
 ) -> Result<(), Failure> {
     let find = async |range: &KeyRange| {
         let mut splits = Splits::default();
-        let add = |Change { revision, key, .. }, _stamp| {
-            let fate = fate_of(&key, revision);
-            splits.add(revision, key, fate);
+        let add = |change: Change, _stamp| {
+            let fate = fate_of(&change.key, change.revision);
+            splits.add(change, fate);
             Ok(())
         };
         let progress = Progress::new(Some(last - first + 1));
