@@ -171,7 +171,7 @@ pub(super) async fn plan(
                 Ok(_) | Err(_) => Fate::Kept,
             };
         if let Some(revisions) = revisions {
-            refuse_splits(history, &selection.range, revisions, fate_of).await?;
+            refuse_splits(history, &selection.range, &[revisions], fate_of).await?;
         }
     }
     Ok(Plan { damaged, old, steps, keeps_changes })

@@ -17,6 +17,9 @@ use crate::output::narrate;
 use crate::progress::Progress;
 use crate::time::When;
 
+/// The number of unrelated revisions that are cheaper to read than to skip with another request.
+const GAP_MAX: u64 = 16;
+
 /// Returns the value that `key` had at `point`, and sets the lease in `put` unless the user has chosen one.
 pub(crate) async fn old_value(
     kv: &Client,
@@ -55,17 +58,37 @@ pub(crate) async fn old_value(
 
 /// Fails if a transaction after `revision` has changed `key` together with another one.
 async fn check_splits(history: &History, key: &Bytes, revision: u64) -> Result<(), Failure> {
-    let (range, newest, mut changes) = (only(key.clone()), history.newest().await?, None);
+    let (range, newest, mut periods) = (only(key.clone()), history.newest().await?, Vec::new());
     let extend = |Change { revision, .. }, _stamp| {
-        changes.get_or_insert((revision, revision)).1 = revision;
+        add_revision(&mut periods, revision);
         Ok(())
     };
     history
         .replay(&range, (revision, newest), Stamps::Unneeded, Progress::new(None), extend)
         .await?;
-    let Some(changes) = changes else { return Ok(()) };
     let fate_of = |other: &[u8], _revision| {
         if other == key { Fate::Written { lease: 0 } } else { Fate::Kept }
     };
-    refuse_splits(history, &range, changes, fate_of).await
+    refuse_splits(history, &range, &periods, fate_of).await
+}
+
+fn add_revision(periods: &mut Vec<(u64, u64)>, revision: u64) {
+    match periods.last_mut() {
+        Some((_, last)) if revision - *last <= GAP_MAX => *last = revision,
+        Some(_) | None => periods.push((revision, revision)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_between_distant_changes_is_not_read() {
+        let mut periods = Vec::new();
+        for revision in [5, 7, 1_000_000] {
+            add_revision(&mut periods, revision);
+        }
+        assert_eq!(periods, [(5, 7), (1_000_000, 1_000_000)]);
+    }
 }

@@ -1,6 +1,7 @@
 //! Finds the transactions that a revert would undo only in part, which leaves a state that never existed.
 
 use bytes::Bytes;
+use kv_client_core::ErrorKind;
 use kv_types::{Change, KeyRange};
 use kv_units::counted;
 
@@ -55,34 +56,27 @@ impl Splits {
     }
 }
 
-/// Fails if any revision from `first` to `last` is split. Looks beyond `selected` as far as the user may read.
+/// Fails if any revision in `periods`, which include both ends, is split. Looks beyond `selected` as far as the user may read.
 pub(super) async fn refuse_splits(
     history: &History,
     selected: &KeyRange,
-    (first, last): (u64, u64),
+    periods: &[(u64, u64)],
     fate_of: impl Fn(&[u8], u64) -> Fate,
 ) -> Result<(), Failure> {
     let find = async |range: &KeyRange| {
         let mut splits = Splits::default();
-        let add = |change: Change, _stamp| {
-            let fate = fate_of(&change.key, change.revision);
-            splits.add(change, fate);
-            Ok(())
-        };
-        let progress = Progress::new(Some(last - first + 1));
-        history
-            .replay(range, (first - 1, last), Stamps::Unneeded, progress, add)
-            .await
-            .map(|()| splits)
-    };
-    let mut wider = enclosing(selected);
-    let splits = loop {
-        let Some(range) = wider.next() else { break find(selected).await? };
-        match find(&range).await {
-            Err(Failure::Read(_)) => {}
-            splits => break splits?,
+        for &(first, last) in periods {
+            let add = |change: Change, _stamp| {
+                let fate = fate_of(&change.key, change.revision);
+                splits.add(change, fate);
+                Ok(())
+            };
+            let progress = Progress::new(Some(last - first + 1));
+            history.replay(range, (first - 1, last), Stamps::Unneeded, progress, add).await?;
         }
+        Ok(splits)
     };
+    let splits = read_widest(selected, find).await?;
     let Some((revision, key)) = splits.example else { return Ok(()) };
     Err(Failure::usage(
         format!(
@@ -94,8 +88,45 @@ pub(super) async fn refuse_splits(
     ))
 }
 
+/// Reads the widest range around `selected` that the user may read. Any other failure leaves the question open, and so is an error.
+async fn read_widest<T>(
+    selected: &KeyRange,
+    read: impl AsyncFn(&KeyRange) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    for range in enclosing(selected) {
+        match read(&range).await {
+            Err(Failure::Read(error)) if error.kind() == ErrorKind::Denied => {}
+            Err(Failure::Read(error)) if error.kind() == ErrorKind::TooLarge => {
+                let hint = "the other keys of the transactions cannot be checked; to go on regardless, pass --partial";
+                return Err(Failure::Read(error.with_hint(hint)));
+            }
+            result => return result,
+        }
+    }
+    read(selected).await
+}
+
 /// Returns the whole store, and then each folder around `range`, since a tenant may read only its own.
 fn enclosing(range: &KeyRange) -> impl Iterator<Item = KeyRange> {
     let ends = (0..range.start.len()).filter(|end| *end == 0 || range.start[end - 1] == b'/');
     ends.map(|end| KeyRange::prefix(range.start.slice(..end)))
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_client_core::{Effect, Error, only};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_denial_narrows_the_check() {
+        for kind in [ErrorKind::Denied, ErrorKind::Timeout, ErrorKind::TooLarge] {
+            let read = async |range: &KeyRange| match &*range.start {
+                b"" => Err(Failure::Read(Error::new(kind, Effect::None, "", ""))),
+                start => Ok(start.to_vec()),
+            };
+            let found = read_widest(&only("bank/a"), read).await.ok();
+            assert_eq!(found, (kind == ErrorKind::Denied).then(|| b"bank/".to_vec()));
+        }
+    }
 }
