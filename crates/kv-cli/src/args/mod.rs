@@ -157,7 +157,7 @@ pub(crate) enum Command {
     },
     /// Show when keys changed and who changed them, oldest change first; exit code 1 if there is no change.
     Log(Log),
-    /// Show what changed between two revisions or times; exit code 1 if anything did.
+    /// Show what changed between two revisions or times; exit code 1 if anything did, or if no key has the prefix.
     Diff(Diff),
     /// Return keys to an earlier state, or undo the changes of a period or a user.
     ///
@@ -215,7 +215,7 @@ pub(crate) enum Command {
     Import(Import),
     /// Export keys as JSON lines or as nested YAML, in key order, as of one revision.
     ///
-    /// The exit code is 1 if no key has the prefix. JSON lines of keys that have a lease also have a "lease" field. To back up leases as well, use `kvctl snapshot`.
+    /// The exit code is 1 if no key has the prefix, or if all are skipped. JSON lines of keys that have a lease also have a "lease" field. To back up leases as well, use `kvctl snapshot`.
     Export(Export),
     /// Back up the whole store to a file, verify such a file, or restore it.
     #[command(subcommand)]

@@ -63,6 +63,10 @@ pub(crate) async fn export(global: &Global, args: Export) -> Result<(), Failure>
         narrate(&format!("no key starts with \"{prefix}\""));
         return Err(Failure::No);
     }
+    if skipped > 0 && skipped == count {
+        narrate("every key has a lease, so a copy would never expire; to list them, omit --format");
+        return Err(Failure::No);
+    }
     if let Some(yaml) = yaml {
         output.bytes(&yaml.finish()?)?;
     }

@@ -12,6 +12,7 @@ use kv_client_core::{
 };
 use kv_jsonl::{Fields, Object, lines::strip_bom};
 use kv_types::{Compare, KeyRange};
+use serde_json::Value;
 
 use super::client;
 use crate::args::{Format, Global, Prefix};
@@ -287,6 +288,14 @@ fn stated_range(fields: &mut Fields) -> Result<Option<KeyRange>, String> {
             ));
         }
     }
+    literal_range(fields)
+}
+
+/// Takes a range. In JSON, a prefix is literal, so one that is written as `kvctl` prints it would match nothing.
+fn literal_range(fields: &mut Fields) -> Result<Option<KeyRange>, String> {
+    if fields.get("prefix").and_then(Value::as_str).is_some_and(|it| it.ends_with('*')) {
+        return Err("\"prefix\" ends with an asterisk: remove it, or use \"prefix_base64\" if the keys have one".into());
+    }
     fields.range()
 }
 
@@ -346,13 +355,13 @@ fn json_operation(mut fields: Fields) -> Result<Operation, String> {
             None => delete(fields.required("key", Fields::bytes)?),
         },
         "range" => {
-            let operation = range(fields.range()?.unwrap_or_else(all));
+            let operation = range(literal_range(&mut fields)?.unwrap_or_else(all));
             match fields.number("limit")? {
                 Some(limit) => operation.limit(limit),
                 None => operation,
             }
         }
-        "count" => count(fields.range()?.unwrap_or_else(all)),
+        "count" => count(literal_range(&mut fields)?.unwrap_or_else(all)),
         "txn" => {
             let Parsed { when, then, otherwise, in_order } = from_json(fields)?;
             if in_order {

@@ -11,7 +11,7 @@ use crate::change_table::ChangeTable;
 use crate::commands::prefix_range;
 use crate::commands::watch::{kind_of, print_change};
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::{Output, narrate};
 use crate::progress::Progress;
 use crate::value::View;
 
@@ -51,6 +51,13 @@ pub(crate) async fn diff(global: &Global, args: &Diff) -> Result<(), Failure> {
         Ok(())
     };
     history.replay(&range, (from, to), Stamps::Unneeded, progress, keep_last).await?;
+    if let Some(prefix) = args.prefix.as_ref().filter(|it| !it.0.is_empty())
+        && changed.is_empty()
+        && history.is_empty(&range, to).await?
+    {
+        narrate(&format!("no key starts with \"{prefix}\" in revisions {from} to {to}"));
+        return Err(Failure::No);
+    }
     // A watch could supply the old values, but not those of a large delete, which exceed the size of a response.
     let keys: Vec<_> = changed.keys().map(|key| (&**key, from)).collect();
     let (mut before, mut differs) = (history.values(&keys).await?, false);
