@@ -48,7 +48,7 @@ const ARROWS: [(&str, &[&str]); 35] = [
     ("crates/kv-jsonl", &["kv-types"]),
     ("crates/kv-kubernetes", &[]),
     ("crates/kv-yaml", &[]),
-    ("crates/kv-diff", &["kv-kubernetes", "kv-types", "kv-units"]),
+    ("crates/kv-diff", &["kv-kubernetes", "kv-units"]),
     ("crates/kv-backup", &["kv-client-core", "kv-jsonl", "kv-types", "kv-units"]),
     (
         "crates/kv-cli",

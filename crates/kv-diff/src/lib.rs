@@ -1,4 +1,4 @@
-//! Compares two values, for `kvctl` and the web console. They also share the rules of a [`revert`].
+//! Compares two values, for `kvctl` and the web console.
 //!
 //! JSON and Kubernetes objects are compared by field, text by line, and anything else by byte. Where one method finds no difference
 //! or exceeds a limit, the next one takes over, so different values never look the same.
@@ -10,7 +10,6 @@ mod escape;
 mod fields;
 mod json;
 mod lines;
-pub mod revert;
 mod rows;
 #[cfg(test)]
 mod tests;

@@ -45,13 +45,14 @@ impl Action {
     }
 }
 
-/// Decides how `key` returns from what it is `now` to what it was `then`. `has_ended` tells whether a lease is gone.
+/// Decides how `key` returns from what it is `now` to what it was `then`. No value returns without its expiry: if the lease that it
+/// had `has_ended`, the verdict is [`Verdict::Expired`], even if the key exists.
 #[must_use]
 pub fn plan(
     key: &[u8],
     now: Option<&KeyValue>,
     then: Option<&KeyValue>,
-    has_ended: impl FnOnce(u64) -> bool,
+    has_ended: bool,
 ) -> Verdict {
     if now.iter().chain(&then).any(|it| lock_queue(key, it.lease).is_some()) {
         return Verdict::Lock;
@@ -62,7 +63,7 @@ pub fn plan(
         let is_same = now.map(|it| &it.value) == then.map(|it| &it.value);
         return if is_same { Verdict::Unchanged } else { Verdict::Owned };
     }
-    let lease = match (old_lease != 0 && has_ended(old_lease), now) {
+    let lease = match (old_lease != 0 && has_ended, now) {
         (false, _) => old_lease,
         (true, Some(now)) => now.lease,
         (true, None) => return Verdict::Expired,
@@ -76,5 +77,17 @@ pub fn plan(
         (Some(_), Some(_)) => Action::Update,
         (Some(_), None) => Action::Delete,
     };
-    Verdict::Write { action, lease }
+    if lease == 0 && old_lease != 0 { Verdict::Expired } else { Verdict::Write { action, lease } }
+}
+
+/// Returns the write that brings back an expired value for good, if the user asks for that.
+#[must_use]
+pub const fn permanently(now: Option<&KeyValue>) -> Verdict {
+    Verdict::Write { action: if now.is_some() { Action::Update } else { Action::Create }, lease: 0 }
+}
+
+/// Returns whether a revert that skips a key thereby splits no transaction, because the key would be gone anyway.
+#[must_use]
+pub const fn is_gone_anyway(verdict: Verdict, now: Option<&KeyValue>) -> bool {
+    matches!((verdict, now), (Verdict::Lock, _) | (Verdict::Expired, None))
 }

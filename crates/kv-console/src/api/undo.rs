@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kv_diff::revert::{self, Action, Verdict};
+use kv_types::revert::{self, Action, Verdict};
 use kv_types::{
     Change, Check, Compare, CompareKeys, Fault, KeyRange, KeyValue, Relation, Transaction,
     TransactionOperation,

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_backup::{continuous::Values, lease_ttls};
 use kv_client_core::{Client, ErrorKind, Stamp, transaction as txn};
-use kv_diff::revert::{self, Verdict};
 use kv_kubernetes::is_being_deleted;
+use kv_types::revert::{self, Verdict};
 use kv_types::{Change, KeyValue};
 use kv_units::counted;
 

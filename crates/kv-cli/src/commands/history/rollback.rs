@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kv_backup::lease_ttls;
 use kv_client_core::{Client, only};
-use kv_diff::revert::{self, Verdict};
 use kv_types::Change;
+use kv_types::revert::{self, Verdict};
 
 use super::source::{History, Stamps};
 use super::splits::{Fate, refuse_splits};
