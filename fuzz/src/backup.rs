@@ -5,7 +5,7 @@
 use std::{fs, path::Path, sync::Arc};
 
 use kv_backup::{
-    BackupError, Caveat, Keys, Observer, Progress,
+    BackupError, Keys, Observer, Progress, Warning,
     continuous::{Catalog, Destination, Period, Target, rebuild, verify},
     snapshot::{Reader, read_all},
 };
@@ -25,7 +25,7 @@ struct Silent;
 impl Observer for Silent {
     fn note(&self, _message: &str) {}
 
-    fn warn(&self, _caveat: Caveat, _message: &str) {}
+    fn warn(&self, _warning: Warning, _message: &str) {}
 
     fn progress(&self, _total: Option<u64>) -> Box<dyn Progress> {
         Box::new(Self)

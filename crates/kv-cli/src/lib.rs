@@ -31,7 +31,6 @@ mod progress;
 mod silence;
 mod time;
 mod value;
-mod warning;
 mod watchdog;
 
 use std::process::ExitCode;
@@ -42,7 +41,7 @@ pub use crate::formats::parses_as_import;
 
 use crate::args::{Backup, Command, Format};
 use crate::failure::{Failure, Report};
-use crate::output::{narrate, print_error};
+use crate::output::{Print as _, narrate, print_error};
 
 /// Runs the program with the process's own arguments and environment.
 pub fn main() -> ExitCode {

@@ -19,7 +19,7 @@ use rustix::io::retry_on_intr;
 
 use crate::args::Format;
 use crate::failure::{Failure, Report};
-use crate::warning::{LABEL, Warning};
+use kv_units::Warning;
 
 /// The length at which a table cell is truncated, however wide the output is.
 pub(crate) const CELL_CHARACTERS: usize = 120;
@@ -230,11 +230,14 @@ pub(crate) fn narrate(text: &str) {
     narrate_styled(&sanitize(text));
 }
 
-impl Warning {
-    /// Prints the warning to standard error.
-    #[expect(clippy::unused_self, reason = "a caller must name a variant")]
-    pub(crate) fn print(self, text: impl fmt::Display) {
-        narrate(&format!("{LABEL}{text}"));
+/// A message that can be printed to standard error.
+pub(crate) trait Print {
+    fn print(self, text: impl fmt::Display);
+}
+
+impl Print for Warning {
+    fn print(self, text: impl fmt::Display) {
+        narrate(&self.line(text));
     }
 }
 

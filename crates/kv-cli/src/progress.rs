@@ -8,11 +8,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use kv_backup::{Caveat, Observer};
+use kv_backup::Observer;
+use kv_units::Warning;
 use tokio::time::timeout;
 
-use crate::output::{moves_cursor, narrate, sanitize, set_progress_bar};
-use crate::warning::Warning;
+use crate::output::{Print as _, moves_cursor, narrate, sanitize, set_progress_bar};
 
 /// The number of keys between progress updates.
 pub(crate) const SHOWN_EVERY: u64 = 4096;
@@ -105,20 +105,7 @@ impl Observer for Terminal {
         narrate(message);
     }
 
-    fn warn(&self, caveat: Caveat, message: &str) {
-        let warning = match caveat {
-            Caveat::Damage => Warning::BackupDamage,
-            Caveat::Retry => Warning::BackupRetry,
-            Caveat::Gap => Warning::BackupGap,
-            Caveat::EmptyDestination => Warning::EmptyDestination,
-            Caveat::UnknownRetention => Warning::UnknownRetention,
-            Caveat::EarlierEncryption => Warning::EarlierEncryption,
-            Caveat::Clocks => Warning::BackupClocks,
-            Caveat::UnheldHistory => Warning::UnheldHistory,
-            Caveat::EarlierAccess => Warning::EarlierAccess,
-            Caveat::OmittedUsers => Warning::OmittedUsers,
-            Caveat::UncertainAccess => Warning::UncertainAccess,
-        };
+    fn warn(&self, warning: Warning, message: &str) {
         warning.print(message);
     }
 

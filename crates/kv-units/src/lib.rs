@@ -9,7 +9,7 @@
 //! # Ok::<(), String>(())
 //! ```
 //!
-//! It also escapes the control characters in text that is printed or logged.
+//! It also escapes the control characters in text that is printed or logged, and lists the warnings that the programs may print.
 //!
 //! Ambiguous input is rejected. An error is a message for the user that quotes the input and shows a valid form.
 //!
@@ -23,9 +23,11 @@ mod number;
 #[cfg(test)]
 mod properties;
 mod size;
+mod warning;
 
 pub use self::controls::{is_control, replace_controls, sanitize_json};
 pub use self::count::counted;
 pub use self::duration::{duration, go_duration, show_duration};
 pub use self::endpoint::{CLIENT_PORT, Endpoint, endpoints, endpoints_with_default_port};
 pub use self::size::{show_size, size};
+pub use self::warning::Warning;

@@ -13,6 +13,7 @@ use kv_net::tls::is_loopback;
 use kv_node::cluster::tls::NodeTls;
 use kv_replica::refuse_etcd_directory;
 use kv_settings::configure::{Configured, configure};
+use kv_units::Warning;
 use lsm_store::vfs::RealVfs;
 
 use super::{exit, output};
@@ -56,7 +57,7 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
 fn check(path: &Path, variables: Variables) -> Result<Resolved, Vec<ConfigError>> {
     if let Some(checked) = etcd_compat::plan_file(path) {
         let plan = checked.map_err(by_line)?;
-        plan.warnings.iter().for_each(|text| output::narrate(&format!("warning: {text}")));
+        plan.warnings.iter().for_each(|text| output::narrate(&Warning::EtcdFlag.line(text)));
         let error = plan.has_all_files().then(|| check_tls(&plan.configured)).flatten();
         return error.map_or(Ok(plan.configured.resolved), |error| Err(vec![error]));
     }
@@ -82,7 +83,7 @@ fn check_tls(Configured { operations, given, .. }: &Configured) -> Option<Config
     let live = Arc::new(ArcSwap::from_pointee(operations.clone()));
     match NodeTls::load(operations.tls.clone()?, live, node) {
         Ok(tls) => {
-            tls.warnings().iter().for_each(|text| output::narrate(&format!("warning: {text}")));
+            tls.warnings().iter().for_each(|text| output::narrate(&Warning::TlsFiles.line(text)));
             None
         }
         Err(error) => {

@@ -11,6 +11,7 @@ use std::{
 
 use super::line_queue::LineQueue;
 use crate::config::ConfigError;
+use kv_units::Warning;
 
 /// The longest wait for a message to be written. Waiting keeps the two streams in order on a terminal.
 const MESSAGE_TIMEOUT: Duration = Duration::from_millis(100);
@@ -35,7 +36,7 @@ fn report_loss(stream: &str, total: u64) {
     if tracing::dispatcher::has_been_set() {
         tracing::error!(total, "{message}");
     } else {
-        narrate(&format!("warning: {total} {message}"));
+        narrate(&Warning::DroppedOutput.line(format_args!("{total} {message}")));
     }
 }
 

@@ -13,6 +13,7 @@ use kv_replica::{
     OpenError, RecoverError, Recovery, describe_recovery, recover_at, recover_readable,
 };
 use kv_state::damage::name_keys;
+use kv_units::Warning;
 use lsm_store::vfs::{RealVfs, Vfs};
 
 use super::{exit, output};
@@ -48,18 +49,19 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
         }
     };
     if let Err(error) = keep_private(&to) {
-        output::narrate(&format!(
-            "warning: other users may be able to read {}: {error}",
-            to.display()
-        ));
+        output::narrate(
+            &Warning::DirectoryMode
+                .line(format_args!("other users may be able to read {}: {error}", to.display())),
+        );
     }
     let extent = if lost.is_empty() { "all data" } else { "the readable data" };
     output::narrate(&describe_recovery(&recovery).replacen("all data", extent, 1));
     for range in lost.chunks(1) {
         let keys = name_keys(range);
-        output::narrate(&format!(
-            "warning: {keys} may be missing or outdated, and must be checked"
-        ));
+        output::narrate(
+            &Warning::AcceptedLoss
+                .line(format_args!("{keys} may be missing or outdated, and must be checked")),
+        );
     }
     match start_command(&recovery, &to) {
         Ok(command) => output::out(&command),

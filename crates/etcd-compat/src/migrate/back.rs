@@ -35,6 +35,7 @@ use kv_types::{
     AccessBackup, BACKUP, OPERATOR, Permission, ROOT, bcrypt_cost, revocation::Revocation,
     show_name,
 };
+use kv_units::Warning;
 use kv_units::counted;
 use lsm_store::{
     small_file,
@@ -275,16 +276,16 @@ fn write_database(
     }
     if has_foreign_hashes {
         output::narrate(
-            "warning: etcd cannot verify secrets that were set without `auth.bcrypt-cost`: set them again there",
+            &Warning::NotInEtcd.line("etcd cannot verify secrets that were set without `auth.bcrypt-cost`: set them again there"),
         );
     }
     for warning in unenforced(&access) {
-        output::narrate(&format!("warning: {warning}"));
+        output::narrate(&Warning::NotInEtcd.line(warning));
     }
     if !last.state.limits().map_err(io::Error::other)?.is_empty() {
-        output::narrate(
-            "warning: etcd has no limits on prefixes or users, so those of `kvctl limit list` are dropped",
-        );
+        output::narrate(&Warning::NotInEtcd.line(
+            "etcd has no limits on prefixes or users, so those of `kvctl limit list` are dropped",
+        ));
     }
     // The sort takes at most half of the free space, which leaves the rest to the database.
     let export = last.state.export_sorted(record, || true)?;

@@ -16,8 +16,9 @@ use rustix::fs::Mode;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::bucket::{self, Clients};
+use crate::Warning;
 use crate::error::BackupError;
-use crate::observer::{Caveat, Observer};
+use crate::observer::Observer;
 use crate::{
     files::{blocking, directory},
     keys::Keys,
@@ -146,8 +147,8 @@ impl Destination {
         self.observer.note(message);
     }
 
-    pub(super) fn warn(&self, caveat: Caveat, message: &str) {
-        self.observer.warn(caveat, message);
+    pub(super) fn warn(&self, warning: Warning, message: &str) {
+        self.observer.warn(warning, message);
     }
 
     pub(super) fn name(&self) -> String {

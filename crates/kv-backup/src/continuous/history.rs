@@ -12,8 +12,8 @@ use super::segment::Header;
 use super::snapshots::SnapshotId;
 use super::system_time;
 use super::values::Values;
+use crate::Warning;
 use crate::error::BackupError;
-use crate::observer::Caveat;
 use crate::snapshot::{Head, Reader, Record};
 
 /// The history in a backup, up to the time at which it was opened.
@@ -105,8 +105,10 @@ impl History {
             let mut values = match readable(self.look_up(id, keys).await)? {
                 Ok(values) => values,
                 Err(problem) => {
-                    self.from
-                        .warn(Caveat::Damage, &format!("{problem}; looking for an older snapshot"));
+                    self.from.warn(
+                        Warning::BackupDamage,
+                        &format!("{problem}; looking for an older snapshot"),
+                    );
                     unusable.get_or_insert(problem);
                     continue;
                 }

@@ -8,8 +8,8 @@ use kv_types::{AccessBackup, revocation::Revocation, show_name};
 use super::catalog::{Catalog, checked};
 use super::destination::Destination;
 use super::segment::Segment;
+use crate::Warning;
 use crate::error::BackupError;
-use crate::observer::Caveat;
 use crate::snapshot::SavedAccess;
 
 /// Adds the newest revocations of the backup to `access`, and warns of all else that it brings back. `access` is at least as new as
@@ -24,7 +24,7 @@ pub(super) async fn keep_locked_out(
     let SavedAccess::Complete(restored, _) = access else {
         if newest.roles.iter().any(|role| Revocation::of_role(&role.name).is_some()) {
             from.warn(
-                Caveat::EarlierAccess,
+                Warning::EarlierAccess,
                 "this state has no users or roles, so revoked certificates are valid again",
             );
         }
@@ -42,7 +42,7 @@ pub(super) async fn keep_locked_out(
         restored.roles.sort_by(|a, b| a.name.cmp(&b.name));
     }
     for what in brought_back(restored, &newest) {
-        from.warn(Caveat::EarlierAccess, &format!("this state brings back {what}"));
+        from.warn(Warning::EarlierAccess, &format!("this state brings back {what}"));
     }
     Ok(())
 }
@@ -68,7 +68,7 @@ async fn newest_access(
         };
         if !std::mem::replace(&mut has_warned, true) {
             from.warn(
-                Caveat::EarlierAccess,
+                Warning::EarlierAccess,
                 &format!("later revocations of certificates may be lost: {problem}"),
             );
         }

@@ -20,8 +20,8 @@ use super::catalog::{Checked, checked};
 use super::destination::{Destination, FILE_BYTES_MAX};
 use super::sealed::Unsealed;
 use super::segment::{self, Header};
+use crate::Warning;
 use crate::error::BackupError;
-use crate::observer::Caveat;
 
 pub(super) const FOLDER: &str = "merged";
 /// The most segments in a pack.
@@ -183,7 +183,7 @@ pub(super) async fn merge(
             && let Err(problem) = checked(write(to, *id).await)?
         {
             to.warn(
-                Caveat::Damage,
+                Warning::BackupDamage,
                 &format!("{problem}; not merging segments {} to {}", id.first, id.last),
             );
             damage = snapshots.iter().all(|it| *it < id.last).then_some(problem);

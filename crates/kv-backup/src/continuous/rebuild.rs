@@ -14,8 +14,8 @@ use super::replay::{Replay, Target};
 use super::segment::Segment;
 use super::snapshots::SnapshotId;
 use super::system_time;
+use crate::Warning;
 use crate::error::BackupError;
-use crate::observer::Caveat;
 use crate::{
     files::blocking,
     snapshot::{Head, Input, SavedAccess, Totals},
@@ -46,7 +46,7 @@ pub async fn rebuild(
             Ok(rebuilt) => return Ok(rebuilt),
             Err(failure) => failure,
         };
-        from.warn(Caveat::Damage, &format!("{failure}; looking for an older snapshot"));
+        from.warn(Warning::BackupDamage, &format!("{failure}; looking for an older snapshot"));
         unusable.get_or_insert(failure);
     }
     Err(unusable.unwrap_or_else(|| target.too_old(catalog)))

@@ -14,8 +14,8 @@ use super::destination::Destination;
 use super::segment::{Entry, Header, Link, Segment};
 use super::snapshots::SnapshotId;
 use super::{time_text, unix_ms};
+use crate::Warning;
 use crate::error::BackupError;
-use crate::observer::Caveat;
 use crate::snapshot::{Head, SavedAccess};
 
 /// The point to restore.
@@ -180,7 +180,7 @@ impl<'a> Replay<'a> {
                     self.stop_before(&entry, &header);
                     return Ok(false);
                 }
-                self.from.warn(Caveat::Clocks, &format!(
+                self.from.warn(Warning::BackupClocks, &format!(
                     "a wrong clock has dated revision {} {}; it precedes revision {}, and so is included",
                     entry.revision, time_text(time_ms), self.included
                 ));
@@ -262,19 +262,19 @@ impl<'a> Replay<'a> {
             // An imported history may skip revisions.
             (Target::Revision(revision), _) => self.head.revision = revision,
             (Target::Time(_), Some(time_ms)) if self.was_corrected(next.revision, time_ms) => {
-                self.from.warn(Caveat::Clocks, &format!(
+                self.from.warn(Warning::BackupClocks, &format!(
                     "revision {} is left out because it is dated {}, but the clocks were set back afterwards; to be sure, \
                      select a revision",
                     next.revision, time_text(time_ms)
                 ));
             }
             (Target::Time(_), _) if self.has_reached_target() => {}
-            (Target::Time(_), None) => self.from.warn(Caveat::Clocks, &format!(
+            (Target::Time(_), None) => self.from.warn(Warning::BackupClocks, &format!(
                 "the next revisions have no recorded times; using the last one known to be earlier: {}",
                 self.position()
             )),
             (Target::Time(_), Some(time_ms)) if time_ms.saturating_sub(header.until_ms) > SKEW_MAX_MS => {
-                self.from.warn(Caveat::Clocks, &format!(
+                self.from.warn(Warning::BackupClocks, &format!(
                     "revision {} is left out because it is dated {}, but another clock showed {} after it was written; \
                      to be sure, select a revision",
                     next.revision, time_text(time_ms), time_text(header.until_ms)
@@ -302,7 +302,7 @@ impl<'a> Replay<'a> {
                 )
             };
             let [from, until] = [header.from_ms, header.seen_ms].map(time_text);
-            self.from.warn(Caveat::UncertainAccess, &format!(
+            self.from.warn(Warning::UncertainAccess, &format!(
                 "{what} between {from} and {until}, perhaps before the point to restore; {result}"
             ));
         }
@@ -310,8 +310,10 @@ impl<'a> Replay<'a> {
 
     fn stop_at_damage(&self, problem: String) -> Result<(), BackupError> {
         if self.has_reached_target() {
-            self.from
-                .warn(Caveat::Damage, &format!("{problem}, but it follows the point to restore"));
+            self.from.warn(
+                Warning::BackupDamage,
+                &format!("{problem}, but it follows the point to restore"),
+            );
             return Ok(());
         }
         let (position, revision) = (self.position(), self.head.revision);

@@ -14,8 +14,8 @@ use super::index::Index;
 use super::sealed::Version;
 use super::snapshots::{self, SnapshotId};
 use super::{millis, packs, segment};
+use crate::Warning;
 use crate::error::BackupError;
-use crate::observer::Caveat;
 
 /// The retention period of a new backup.
 const DEFAULT_PERIOD: Duration = Duration::from_secs(7 * 24 * 60 * 60);
@@ -75,7 +75,7 @@ pub(super) async fn expire(
         if count > 0
             && let Err(problem) = checked(oldest.verify(from).await)?
         {
-            from.warn(Caveat::Damage, &format!("{problem}; keeping the snapshot before it"));
+            from.warn(Warning::BackupDamage, &format!("{problem}; keeping the snapshot before it"));
             continue;
         }
         index.snapshots.drain(..count);

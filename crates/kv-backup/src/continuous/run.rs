@@ -11,8 +11,8 @@ use super::catalog::Catalog;
 use super::destination::Destination;
 use super::index::Index;
 use super::recorder::{HEARTBEAT, RecordOptions, Recorder, Stop, recovered_incarnation};
+use crate::Warning;
 use crate::error::BackupError;
-use crate::observer::Caveat;
 use crate::slot::Slot;
 
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(200);
@@ -112,7 +112,7 @@ impl Runner {
                 }
                 Err(Stop::Failed(failure)) if self.is_transient(&failure) => {
                     self.destination.warn(
-                        Caveat::Retry,
+                        Warning::BackupRetry,
                         &format!("the backup is stalled, retrying: {failure}"),
                     );
                     Some((self.backoff.next_delay(), failure))

@@ -9,7 +9,8 @@ use super::index::Index;
 use super::segment::{self, Changes, Entry, Header};
 use super::snapshots::SnapshotId;
 use super::*;
-use crate::observer::{Caveat, Observer, Progress};
+use crate::Warning;
+use crate::observer::{Observer, Progress};
 use crate::snapshot::{Head, Input, SavedAccess, Writer};
 
 const HOUR: u64 = 3_600_000;
@@ -22,7 +23,7 @@ impl Observer for Notes {
         self.0.try_send(message.to_owned()).unwrap();
     }
 
-    fn warn(&self, _caveat: Caveat, message: &str) {
+    fn warn(&self, _warning: Warning, message: &str) {
         self.note(message);
     }
 

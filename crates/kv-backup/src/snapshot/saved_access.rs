@@ -20,8 +20,9 @@ use kv_types::{
 };
 use kv_units::counted;
 
+use crate::Warning;
 use crate::error::BackupError;
-use crate::observer::{Caveat, Observer};
+use crate::observer::Observer;
 
 /// A snapshot's record of users, roles and the auth state.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -53,7 +54,7 @@ impl SavedAccess {
     ) -> Result<Self, BackupError> {
         let omitted = |enabled, reason: &str| {
             observer.warn(
-                Caveat::OmittedUsers,
+                Warning::OmittedUsers,
                 &format!("the snapshot will not include users and roles: {reason}"),
             );
             Ok(Self::Omitted { enabled })

@@ -4,9 +4,9 @@
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
+use kv_units::Warning;
 
 use super::{FileFormat, Workload};
-use crate::warning::Warning;
 
 const CSV_OPTIONS: &[&str] = &["key_column", "value_column", "no_header", "delimiter"];
 

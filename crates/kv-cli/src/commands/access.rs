@@ -10,6 +10,7 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use kv_client_core::{Access, Credentials, all, only};
 use kv_jsonl::Object;
 use kv_types::{AccessReport, KeyRange, Permission, ROOT, Secret, UserReport, show_name};
+use kv_units::Warning;
 
 use super::protection::{confirm_on_all_nodes, has_open_peer_port, warn_of_open_peer_port};
 use super::{builder, client, connect, reported};
@@ -20,8 +21,7 @@ use crate::args::{
 use crate::ask;
 use crate::failure::Failure;
 use crate::login;
-use crate::output::{Output, narrate};
-use crate::warning::Warning;
+use crate::output::{Output, Print as _, narrate};
 use kv_types::reported_settings::INSECURE;
 
 /// Accepts etcdctl's `--user NAME:PASSWORD`, unless a password was given in another way.

@@ -8,12 +8,12 @@ use std::time::SystemTime;
 
 use kv_client_core::Client;
 use kv_types::{NodeReply, Survey, hide_quoted};
+use kv_units::Warning;
 use serde_json::{Value, json};
 
 use crate::failure::Failure;
-use crate::output::narrate;
+use crate::output::{Print as _, narrate};
 use crate::time::format_utc;
-use crate::warning::Warning;
 
 /// Writes the bundle, with the `findings` of `doctor`. If no node can report, it has only those and the reason.
 pub(super) async fn write(

@@ -8,13 +8,13 @@ use kv_client_core::{
 };
 use kv_net::tls::{Certificate, Holder};
 use kv_types::{LoginRefusal, show_name};
+use kv_units::Warning;
 
 use super::builder;
 use crate::args::Global;
 use crate::failure::Failure;
 use crate::login::{self, Logins, credentials};
-use crate::output::narrate;
-use crate::warning::Warning;
+use crate::output::{Print as _, narrate};
 
 const USER: &str = "KVCTL_USER";
 /// The longest that the search for an overridden login delays a command.

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use kv_client_core::Client;
 use kv_jsonl::Object;
 use kv_types::{Limit, LimitChange, LimitUse, ROOT, Resource, Subject, show_name};
+use kv_units::Warning;
 
 use super::client;
 use crate::args::{Format, Global, LimitSubject, Limits, SetLimits};
 use crate::failure::Failure;
-use crate::output::{Output, escape, narrate};
-use crate::warning::Warning;
+use crate::output::{Output, Print as _, escape, narrate};
 
 /// How often a count is checked, and after how many checks the wait is mentioned.
 const COUNT_POLL: Duration = Duration::from_millis(50);

@@ -10,14 +10,14 @@ use kv_client_core::{
 };
 use kv_jsonl::Object;
 use kv_types::KeyValue;
+use kv_units::Warning;
 
 use super::client;
 use super::lock::{client_and_time, describe_client, is_own};
 use crate::args::{Format, Global, Locks};
 use crate::ask;
 use crate::failure::Failure;
-use crate::output::{Output, escape, key_cell, narrate};
-use crate::warning::Warning;
+use crate::output::{Output, Print as _, escape, key_cell, narrate};
 
 pub(crate) async fn locks(global: &Global, step: Option<Locks>) -> Result<(), Failure> {
     let kv = client(global)?;

@@ -43,6 +43,7 @@ mod upgrade;
 mod watch;
 
 use futures::future::OptionFuture;
+use kv_units::Warning;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::sync::Arc;
@@ -59,9 +60,8 @@ use self::history::suggest_backup;
 use crate::endpoints;
 use crate::failure::Failure;
 use crate::login::renew;
-use crate::output::escape;
+use crate::output::{Print as _, escape};
 use crate::silence::report_outages;
-use crate::warning::Warning;
 use crate::{
     args::{Bounds, Cli, Command, Global, Members, Prefix, Snapshot, Stale, Tls, documented},
     time::When,

@@ -2,11 +2,11 @@
 
 use kv_backup::snapshot::{Head, SavedAccess};
 use kv_client_core::{Client, ClusterStatus, ErrorKind};
+use kv_units::Warning;
 
 use super::status::await_catch_up;
 use crate::failure::Failure;
-use crate::output::narrate;
-use crate::warning::Warning;
+use crate::output::{Print as _, narrate};
 
 /// Waits until all members have applied what is committed. Otherwise names the others after `problem`, and fails with exit code 6.
 pub(super) async fn confirm_on_all_nodes(kv: &Client, problem: &str) -> Result<(), Failure> {

@@ -8,15 +8,15 @@ use kv_client_core::{Client, Members, internals::Takeovers as _};
 use kv_jsonl::{Object, exported};
 use kv_types::Change;
 use kv_types::takeover::{DataReport, MemberReport, TakeoverPlan};
+use kv_units::Warning;
 use kv_units::counted;
 
 use super::members::{confirm, join_ids};
 use crate::args::{Format, Global};
 use crate::failure::Failure;
-use crate::output::{Output, escape, narrate};
+use crate::output::{Output, Print as _, escape, narrate};
 use crate::progress::waiting;
 use crate::time::format_time;
-use crate::warning::Warning;
 
 /// The least timeout of a step. Nodes restart, and the survivors wait 30 s for a source that has crashed.
 const PATIENCE: Duration = Duration::from_secs(45);

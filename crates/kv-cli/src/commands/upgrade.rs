@@ -6,14 +6,14 @@ use kv_client_core::{
     internals::{first_release, node_summary},
 };
 use kv_jsonl::Object;
+use kv_units::Warning;
 use serde_json::Value;
 
 use super::builder;
 use crate::args::{Format, Global, UpgradeStep};
 use crate::ask;
 use crate::failure::Failure;
-use crate::output::{Output, escape, narrate};
-use crate::warning::Warning;
+use crate::output::{Output, Print as _, escape, narrate};
 
 pub(crate) async fn upgrade(global: &Global, step: Option<UpgradeStep>) -> Result<(), Failure> {
     let output = Output::new(global.output)?;

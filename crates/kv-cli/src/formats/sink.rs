@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::{fmt, io};
 
 use bytes::Bytes;
+use kv_units::Warning;
 use serde::{Deserialize, Serialize};
 
 use crate::args::Reading;
 use crate::failure::Failure;
-use crate::warning::Warning;
 
 /// The maximum number of distinct warnings for a file.
 const WARNINGS_MAX: usize = 50;

@@ -5,12 +5,12 @@
 use std::{fmt::Display, time::Duration};
 
 use super::{HEARTBEAT, Observation, Recorder, Stop, Timer};
+use crate::Warning;
 use crate::continuous::catalog::checked;
 use crate::continuous::index::Index;
 use crate::continuous::sealed::Version;
 use crate::continuous::{packs, segment};
 use crate::error::BackupError;
-use crate::observer::Caveat;
 
 /// How often the files in a bucket are checked, where each request is paid for.
 const BUCKET_CHECK_EVERY: Duration = Duration::from_secs(60);
@@ -67,7 +67,8 @@ impl Recorder<'_> {
             self.check_tail().await?;
         }
         if let Err(problem) = snapshot {
-            self.destination.warn(Caveat::Damage, &format!("{problem}; taking a new snapshot"));
+            self.destination
+                .warn(Warning::BackupDamage, &format!("{problem}; taking a new snapshot"));
             self.snapshots.insert(id, None);
         } else if self.destination.has(&id.damage_report()).await? {
             self.replace_damaged(&"`backup verify` has found a damaged file");
@@ -79,7 +80,8 @@ impl Recorder<'_> {
     pub(super) fn replace_damaged(&mut self, problem: &impl Display) {
         // A snapshot that is under way does not depend on the file.
         if self.uploading.is_empty() {
-            self.destination.warn(Caveat::Damage, &format!("{problem}; taking a new snapshot"));
+            self.destination
+                .warn(Warning::BackupDamage, &format!("{problem}; taking a new snapshot"));
             self.replay_bytes = u64::MAX;
         }
     }

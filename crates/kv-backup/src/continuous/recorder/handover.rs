@@ -4,8 +4,8 @@ use kv_client_core::Client;
 use kv_types::{Incarnation, IncarnationId, IncarnationOrigin};
 
 use super::{Observation, Recorder, Stop};
+use crate::Warning;
 use crate::error::BackupError;
-use crate::observer::Caveat;
 use crate::snapshot::{SavedAccess, written_at};
 
 /// The cluster that a backup continues into.
@@ -54,7 +54,7 @@ impl Recorder<'_> {
         } else {
             let last = self.tail.revision;
             self.destination.warn(
-                Caveat::Gap,
+                Warning::BackupGap,
                 &format!("{message} after a gap, since the changes after revision {last} are lost"),
             );
         }

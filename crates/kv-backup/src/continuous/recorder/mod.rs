@@ -34,8 +34,8 @@ use super::feed::Feed;
 use super::segment::{self, Changes, Fingerprint, Header};
 use super::snapshots::SnapshotId;
 use super::{millis, time_text};
+use crate::Warning;
 use crate::error::BackupError;
-use crate::observer::Caveat;
 use crate::slot::Slot;
 use crate::snapshot::{SavedAccess, Source, check_not_restoring};
 
@@ -299,7 +299,7 @@ impl<'a> Recorder<'a> {
         }
         if self.tail.until_ms.saturating_sub(self.clocks.latest_ms()) > SKEW_MAX_MS {
             self.destination.warn(
-                Caveat::Clocks,
+                Warning::BackupClocks,
                 &format!(
                     "the clocks have jumped back from {}; taking a new snapshot",
                     time_text(self.tail.until_ms)
@@ -312,7 +312,7 @@ impl<'a> Recorder<'a> {
     fn warn_about_clocks(&self) {
         if let Some((own_ms, cluster_ms)) = self.clocks.disagreement() {
             let [own, cluster] = [own_ms, cluster_ms].map(time_text);
-            self.destination.warn(Caveat::Clocks, &format!(
+            self.destination.warn(Warning::BackupClocks, &format!(
                 "this machine's clock shows {own}, but the cluster's shows {cluster}; until they agree, recent times \
                  may not be restorable"
             ));
@@ -448,7 +448,7 @@ impl<'a> Recorder<'a> {
             return Err(BackupError::replaced().into());
         }
         if self.is_linked && self.tail.revision > FIRST_REVISION {
-            self.destination.warn(Caveat::Gap, &format!(
+            self.destination.warn(Warning::BackupGap, &format!(
                 "the changes after revision {} were compacted before they were saved; the backup has a gap from {} until \
                  the next snapshot",
                 self.tail.revision,

@@ -13,13 +13,13 @@ use super::upkeep::Merging;
 use super::{
     CLUSTER_TIME_PATIENCE, FIRST_REVISION, HEARTBEAT, RecordOptions, Recorder, Stop, Task, Timer,
 };
+use crate::Warning;
 use crate::continuous::catalog::Catalog;
 use crate::continuous::clocks::Clocks;
 use crate::continuous::destination::Destination;
 use crate::continuous::retention;
 use crate::continuous::segment::{self, Encryption, Header};
 use crate::error::BackupError;
-use crate::observer::Caveat;
 use crate::slot::Slot;
 use crate::snapshot::{SavedAccess, check_not_restoring};
 
@@ -49,7 +49,7 @@ impl<'a> Recorder<'a> {
                 check_not_behind(destination, catalog.end(newest.as_ref()), known)?;
             } else if catalog.last == 0 && known.position > 0 {
                 destination.check_mounted()?;
-                destination.warn(Caveat::EmptyDestination, &format!(
+                destination.warn(Warning::EmptyDestination, &format!(
                     "{} is empty, so a new backup begins; if it should be {}, stop, and mount that disk",
                     destination.name(),
                     known.name
@@ -127,16 +127,17 @@ impl<'a> Recorder<'a> {
         if !is_intact {
             let file = destination.name_of(&segment::path(catalog.last));
             destination.warn(
-                Caveat::Damage,
+                Warning::BackupDamage,
                 &format!("{file} is missing or damaged; taking a new snapshot"),
             );
         }
         if has_hole {
-            destination.warn(Caveat::Damage, "a recent segment is missing; taking a new snapshot");
+            destination
+                .warn(Warning::BackupDamage, "a recent segment is missing; taking a new snapshot");
         }
         if recorder.retain_ms.is_none() {
             destination.warn(
-                Caveat::UnknownRetention,
+                Warning::UnknownRetention,
                 "the retention period is unknown; nothing is deleted until --retain is given",
             );
         }
@@ -240,7 +241,7 @@ impl<'a> Recorder<'a> {
                     let older =
                         if before.is_some() { "need the previous key" } else { "stay unencrypted" };
                     self.destination.warn(
-                        Caveat::EarlierEncryption,
+                        Warning::EarlierEncryption,
                         &format!("the existing files of {name} {older} until they expire"),
                     );
                 }

@@ -6,11 +6,11 @@ use kv_types::{BackupMode, BackupReport};
 use tokio::time::timeout;
 
 use super::{HEARTBEAT, Recorder, Stop, Timer, flatten};
+use crate::Warning;
 use crate::continuous::catalog::{Catalog, checked};
 use crate::continuous::packs::{self, Merged};
 use crate::continuous::snapshots::SnapshotId;
 use crate::continuous::{retention, system_time};
-use crate::observer::Caveat;
 
 /// How often the backup is reported to the cluster while its position stays the same. A report costs a log entry.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
@@ -75,7 +75,7 @@ impl Recorder<'_> {
             Task::Verification => "a snapshot is damaged, so the one before it is kept",
             Task::Expiry | Task::Merge => "cannot delete or merge old files",
         };
-        self.destination.warn(Caveat::Retry, &format!("{what}: {failure}"));
+        self.destination.warn(Warning::BackupRetry, &format!("{what}: {failure}"));
         let text =
             if task == Task::Snapshot { failure.to_string() } else { format!("{what}: {failure}") };
         self.failures.insert(task, text);
@@ -263,7 +263,7 @@ impl Recorder<'_> {
         };
         let is_refused = !self.slot.report(report).await;
         if !std::mem::replace(&mut self.is_refused, is_refused) && is_refused {
-            self.destination.warn(Caveat::UnheldHistory, "the cluster holds no history for this backup, because it belongs to another user or there are too \
+            self.destination.warn(Warning::UnheldHistory, "the cluster holds no history for this backup, because it belongs to another user or there are too \
                  many: see `kvctl backup list`, and have an administrator run `kvctl backup drop`",
             );
         }

@@ -2,10 +2,10 @@
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
+use kv_units::Warning;
 
 use super::{Difference, ids::check_lease};
 use crate::args::{Command, User};
-use crate::warning::Warning;
 
 const PUT_SWITCHES: [&str; 3] = ["--ignore-lease", "--ignore-value", "--prev-kv"];
 

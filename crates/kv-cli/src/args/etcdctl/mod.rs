@@ -13,11 +13,12 @@ mod tests;
 
 use std::ffi::OsString;
 
+use kv_units::Warning;
+
 use self::differences::Difference;
 use self::line::Line;
 pub(super) use self::lookalikes::{refuse_ambiguous_leases, refuse_harmful, warnings};
 use super::{Cli, Command, User};
-use crate::warning::Warning;
 
 /// The commands that differ only in name.
 const RENAMED: [(&str, &str); 10] = [

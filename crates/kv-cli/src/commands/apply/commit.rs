@@ -2,11 +2,11 @@
 
 use kv_client_core::{Client, Effect, Error, ErrorKind, transaction as txn};
 use kv_types::{Compare, Relation};
+use kv_units::Warning;
 
 use super::plan::{Plan, SPLIT_HINT, Step};
 use crate::failure::Failure;
-use crate::output::escape;
-use crate::warning::Warning;
+use crate::output::{Print as _, escape};
 
 /// The defaults of the settings `limits.operations` and `limits.value`.
 const DEFAULT_OPERATIONS_MAX: usize = 10_000;

@@ -13,7 +13,7 @@ use crate::args::{Apply, KeyForm, Layout, Lists, Reading};
 use crate::commands::import::{full_key, is_skipped};
 use crate::failure::Failure;
 use crate::formats::{self, Collection, EMPTY_MAP_FIX, Entry, Item, LAYOUT_FIX, Stop};
-use crate::output::{cell, narrate};
+use crate::output::{Print as _, cell, narrate};
 
 /// The limits of all files together, which are held in memory. They exceed those of a transaction, since only changes are written.
 const KEYS_MAX: usize = 1_000_000;

@@ -7,6 +7,7 @@ use kv_backup::{BackupError, Slot};
 use kv_client_core::Client;
 use kv_jsonl::Object;
 use kv_types::{BackupMode, IncarnationId, IncarnationOrigin};
+use kv_units::Warning;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -15,9 +16,8 @@ use super::utc_text;
 use crate::args::{BackupRun, Format, Global, Successor};
 use crate::commands::{builder, connect};
 use crate::failure::Failure;
-use crate::output::{Output, narrate};
+use crate::output::{Output, Print as _, narrate};
 use crate::progress::terminal;
-use crate::warning::Warning;
 
 /// The pause of `--keep-trying`.
 const START_OVER_AFTER: Duration = Duration::from_secs(10);

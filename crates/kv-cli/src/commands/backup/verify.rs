@@ -5,14 +5,14 @@ use std::time::{Duration, SystemTime};
 use kv_backup::continuous::{self, Destination, Period, Report, time_text};
 use kv_client_core::internals::{bytes_text, system_time};
 use kv_jsonl::Object;
+use kv_units::Warning;
 use kv_units::{counted, show_duration};
 
 use super::utc_text;
 use crate::args::{BackupVerify, Format, Global};
 use crate::failure::Failure;
-use crate::output::{Output, narrate};
+use crate::output::{Output, Print as _, narrate};
 use crate::progress::terminal;
-use crate::warning::Warning;
 
 /// How far the end of a backup may be ahead of this machine's clock before its age counts as unknown.
 const SKEW_MAX: Duration = Duration::from_secs(60);

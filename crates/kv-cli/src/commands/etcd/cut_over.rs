@@ -8,6 +8,7 @@ use etcd_wire::messages::AlarmAction;
 use futures::FutureExt as _;
 use kv_backup::snapshot::counts;
 use kv_client_core::{Client, Effect, Error, ErrorKind};
+use kv_units::Warning;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Child;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -19,8 +20,7 @@ use super::{
 };
 use crate::args::{CutOverMode, FromEtcd};
 use crate::failure::Failure;
-use crate::output::narrate;
-use crate::warning::Warning;
+use crate::output::{Print as _, narrate};
 
 /// The feature level at which all nodes know the standby.
 const STANDBY_LEVEL: u16 = 5;

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use etcd_wire::{backend::Backend, bolt::Database};
 use kv_client_core::internals::{Copy, FIRST_REVISION, ImportError};
 use kv_types::ChangeLog;
+use kv_units::Warning;
 
 use crate::failure::Failure;
-use crate::output::narrate;
+use crate::output::{Print as _, narrate};
 use crate::progress::{Progress, SHOWN_EVERY};
-use crate::warning::Warning;
 
 impl From<ImportError> for Failure {
     fn from(error: ImportError) -> Self {

@@ -29,6 +29,7 @@ use kv_client_core::{
 };
 use kv_jsonl::Object;
 use kv_types::LEASE_HOLD;
+use kv_units::Warning;
 use kv_units::counted;
 
 use self::compare::{Difference, compare};
@@ -39,8 +40,7 @@ use super::snapshot::{Guard, refuse_to_strand_user};
 use crate::args::{CutOverMode, Format, FromEtcd, Global};
 use crate::ask;
 use crate::failure::Failure;
-use crate::output::{Output, narrate};
-use crate::warning::Warning;
+use crate::output::{Output, Print as _, narrate};
 
 enum Outcome {
     Copied { revision: u64 },

@@ -4,14 +4,14 @@ use etcd_wire::auth::Converted;
 use kv_backup::snapshot::SavedAccess;
 use kv_client_core::{Client, Credentials, ErrorKind};
 use kv_types::{AccessBackup, IMPORT_MARKER, RESTORE_USER, show_name};
+use kv_units::Warning;
 
 use super::database::{self, Verified};
 use super::source::{AuthVersion, Source};
 use crate::args::{FromEtcd, Global};
 use crate::commands::snapshot::{AccessRestore, refuse_to_strand_user, warn_if_exposed};
 use crate::failure::Failure;
-use crate::output::narrate;
-use crate::warning::Warning;
+use crate::output::{Print as _, narrate};
 
 /// The users and roles of a running etcd. Only its database has the password hashes.
 pub(super) struct Users<'a> {

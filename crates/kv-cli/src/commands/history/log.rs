@@ -2,6 +2,7 @@
 
 use kv_client_core::{ErrorKind, Stamp, internals::Point};
 use kv_types::Change;
+use kv_units::Warning;
 
 use super::previous::Previous;
 use super::selection::Selection;
@@ -10,11 +11,10 @@ use crate::args::{Format, Global, Log};
 use crate::change_table::ChangeTable;
 use crate::commands::watch::{as_change, change_line, change_object, kind_of};
 use crate::failure::Failure;
-use crate::output::{Output, escape, narrate};
+use crate::output::{Output, Print as _, escape, narrate};
 use crate::progress::Progress;
 use crate::time::{When, format_time, format_utc};
 use crate::value::View;
-use crate::warning::Warning;
 
 const HEADER: [&str; 6] = ["revision", "time", "user", "change", "key", "value"];
 

@@ -12,6 +12,7 @@ use kv_client_core::{Client, ErrorKind, Stamp, transaction as txn};
 use kv_kubernetes::is_being_deleted;
 use kv_types::revert::{self, Verdict};
 use kv_types::{Change, KeyValue};
+use kv_units::Warning;
 use kv_units::counted;
 
 use super::selection::Selection;
@@ -20,9 +21,8 @@ use super::splits::{Fate, refuse_splits};
 use crate::args::Liberties;
 use crate::changes::Preview;
 use crate::failure::Failure;
-use crate::output::{escape, narrate};
+use crate::output::{Print as _, escape, narrate};
 use crate::progress::Progress;
-use crate::warning::Warning;
 
 /// The number of objects in deletion that are named.
 const TERMINATING_SHOWN: u64 = 5;

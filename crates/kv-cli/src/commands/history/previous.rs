@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kv_backup::continuous::Values;
 use kv_types::Change;
+use kv_units::Warning;
 
 use super::selection::Selection;
 use super::source::{History, Stamps};
 use crate::failure::Failure;
+use crate::output::Print as _;
 use crate::progress::Progress;
-use crate::warning::Warning;
 
 /// The latest value of each key that a selected change overwrites. Many values go to a temporary file.
 pub(super) struct Previous {

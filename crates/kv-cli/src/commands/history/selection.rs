@@ -6,12 +6,12 @@ use futures::TryStreamExt as _;
 use kv_client_core::{Client, Stamp, all, only, prefix};
 use kv_kubernetes::Deletion;
 use kv_types::KeyRange;
+use kv_units::Warning;
 use wildmatch::WildMatch;
 
 use crate::args::{Filters, Prefix};
 use crate::failure::Failure;
-use crate::output::narrate;
-use crate::warning::Warning;
+use crate::output::{Print as _, narrate};
 
 pub(super) struct Selection {
     /// The keys to read, which is all that the user needs permission for.

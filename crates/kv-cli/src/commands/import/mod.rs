@@ -35,6 +35,7 @@ use futures::stream::FuturesUnordered;
 use kv_client_core::{Client, Effect, Error, ErrorKind, internals::native_lock_of};
 use kv_jsonl::{Object, lines};
 use kv_types::lock_queue;
+use kv_units::Warning;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::spawn_blocking;
 
@@ -43,9 +44,8 @@ use super::{builder, connect, lists::ListsUnder, seconds_text};
 use crate::args::{Format, Global, Import, KeyForm};
 use crate::failure::{Failure, failed};
 use crate::formats::Place;
-use crate::output::{Output, narrate};
+use crate::output::{Output, Print as _, narrate};
 use crate::progress::{Progress, waiting};
-use crate::warning::Warning;
 
 /// The number of lines to read ahead of the puts.
 const LINES_AHEAD: usize = 1024;

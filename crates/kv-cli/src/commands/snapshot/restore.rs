@@ -34,6 +34,7 @@ use kv_types::{
     ttl::TTL_MS_MAX,
     unix_ms,
 };
+use kv_units::Warning;
 use tokio::task::JoinSet;
 
 use super::{
@@ -44,9 +45,8 @@ use super::{
 use crate::args::{Global, RestoreOptions};
 use crate::commands::{protection::Original, reported};
 use crate::failure::{Failure, failed};
-use crate::output::{Output, escape, narrate};
+use crate::output::{Output, Print as _, escape, narrate};
 use crate::progress::{Progress, Terminal};
-use crate::warning::Warning;
 
 /// The maximum number of batches in flight: enough that the next one is ready while the cluster syncs.
 const BATCHES_IN_FLIGHT: usize = 8;

@@ -8,13 +8,13 @@ use kv_client_core::{
     internals::{LOGIN_HINT, mismatch},
 };
 use kv_types::{AccessBackup, AccessChange, Response, RestoreMode, WriteOperation};
+use kv_units::Warning;
 
 use crate::args::Global;
 use crate::commands::protection::{has_open_peer_port, is_open, warn_of_open_peer_port};
 use crate::commands::tls::check_nodes_use_tls;
 use crate::failure::Failure;
-use crate::output::narrate;
-use crate::warning::Warning;
+use crate::output::{Print as _, narrate};
 
 const OPEN_WARNING: &str =
     "authentication is disabled here, so the keys are open to everyone until `kvctl auth enable`";

@@ -2,10 +2,10 @@
 
 use kv_client_core::{Client, Error, ErrorKind};
 use kv_types::{Limit, LimitChange};
+use kv_units::Warning;
 use kv_units::counted;
 
-use crate::output::narrate;
-use crate::warning::Warning;
+use crate::output::{Print as _, narrate};
 
 /// The limits in one request. With the longest prefixes, it stays below 1 MiB.
 const BATCH_LIMITS: usize = 200;

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use kv_client_core::{ClusterStatus, NodeReport, internals::Contact};
 use kv_net::tls::{Authority, Holder, TlsError, host_of};
 use kv_types::{NAME_BYTES_MAX, is_valid_name};
+use kv_units::Warning;
 use raft_core::NodeId;
 
 use super::overview::NEEDS_OPERATE;
@@ -19,8 +20,7 @@ use super::{
 use crate::args::{Global, NodeName, Tls};
 use crate::ask;
 use crate::failure::Failure;
-use crate::output::{Output, escape, narrate};
-use crate::warning::Warning;
+use crate::output::{Output, Print as _, escape, narrate};
 
 const STILL_OPEN: &str = "TLS is required, but these nodes accept plaintext";
 

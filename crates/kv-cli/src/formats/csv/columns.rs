@@ -3,12 +3,12 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use kv_units::Warning;
 
 use super::rows::Row;
 use crate::args::CsvOptions;
 use crate::formats::json::REVISION_FIELDS;
 use crate::formats::sink::{Entry, Invalid, Place, Sink, Stop, lease_id};
-use crate::warning::Warning;
 
 const BASE64_SUFFIX: &str = "_base64";
 

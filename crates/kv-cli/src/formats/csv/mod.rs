@@ -6,12 +6,13 @@
 mod columns;
 mod rows;
 
+use kv_units::Warning;
+
 use self::columns::Columns;
 use self::rows::{Row, Rows};
 use super::input::Input;
 use super::sink::{Invalid, Place, Sink, Stop};
 use crate::args::CsvOptions;
-use crate::warning::Warning;
 
 /// The delimiters that are detected.
 pub(super) const DELIMITERS: [u8; 4] = *b",;\t|";

@@ -3,9 +3,10 @@
 //! The format has no specification, and its usual parsers substitute variables from the environment, which cuts a password
 //! at its `$`. This one substitutes nothing, and rejects the quoting on which the others disagree.
 
+use kv_units::Warning;
+
 use super::keys::{Keys, Value};
 use crate::formats::sink::{Invalid, Place, Stop, excerpt};
-use crate::warning::Warning;
 
 const QUOTE: &str = "put the whole value in single quotes";
 

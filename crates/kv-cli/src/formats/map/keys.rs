@@ -5,13 +5,13 @@ use std::mem;
 
 use bytes::Bytes;
 use kv_client_core::KEY_BYTES_MAX;
+use kv_units::Warning;
 use serde::de::IgnoredAny;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::args::{Layout, Lists, Nulls, Reading};
 use crate::formats::layout::{LAYOUT_FIX, layout};
 use crate::formats::sink::{Collection, Entry, Invalid, Item, Place, Sink, Stop, excerpt};
-use crate::warning::Warning;
 
 /// The maximum nesting of maps and lists, which bounds the recursion.
 pub(super) const DEPTH_MAX: usize = 64;

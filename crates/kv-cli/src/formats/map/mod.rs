@@ -15,12 +15,13 @@ use std::io::Read as _;
 
 pub(super) use self::env::is_assignment;
 pub(crate) use self::keys::EMPTY_MAP_FIX;
+use kv_units::Warning;
+
 use self::keys::{Keys, Pass};
 use super::census::refuse_repeats;
 use super::input::{HEAD_BYTES, Input};
 use super::sink::{Item, Place, Sink, Stop};
 use crate::args::Reading;
-use crate::warning::Warning;
 
 /// The maximum size of a file that is read whole.
 const TEXT_BYTES_MAX: u64 = 64 << 20;

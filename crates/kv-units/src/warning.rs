@@ -1,14 +1,13 @@
-//! [`Warning`]: everything that `kvctl` may warn of.
+//! [`Warning`]: everything that a command of `kvctl` or `kv-server` may warn of.
 //!
 //! A warning never accompanies a loss, a leak or a wrong result that the command could prevent: such a command fails, and names
 //! the way forward. Each variant therefore needs a reason in the test below.
 
-/// The start of every warning.
-pub(crate) const LABEL: &str = "warning: ";
+use std::fmt;
 
 /// A caveat that no default can remove.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Warning {
+pub enum Warning {
     /// An option that has no effect beside the others.
     IgnoredOption,
     /// `ETCDCTL_ENDPOINTS` is set, but no endpoints of `kvctl` are.
@@ -89,6 +88,23 @@ pub(crate) enum Warning {
     ToleratedGap,
     /// A node certificate names no address.
     CertificateWithoutAddress,
+    /// A flag of etcd has no effect, or opens a listener.
+    EtcdFlag,
+    /// etcd lacks a feature that the cluster uses.
+    NotInEtcd,
+    /// A recovered directory cannot be closed to other users.
+    DirectoryMode,
+    /// A recovery has left out damaged keys.
+    AcceptedLoss,
+    /// Output was not read in time.
+    DroppedOutput,
+}
+
+impl Warning {
+    /// Returns the line that reports it.
+    pub fn line(self, text: impl fmt::Display) -> String {
+        format!("warning: {text}")
+    }
 }
 
 #[cfg(test)]
@@ -149,6 +165,11 @@ mod tests {
             UncertainAccess: "They change without a revision and are polled, so the backup does not have the order.",
             ToleratedGap: "The states on both sides of it can be restored, and it stays until it expires.",
             CertificateWithoutAddress: "Nodes and `kvctl` need none, and other clients refuse it.",
+            EtcdFlag: "etcd does the same with those flags, and one that restricts access is applied or refused.",
+            NotInEtcd: "Those users are locked out there, and limits guard no data. Revocations are an error.",
+            DirectoryMode: "It belongs to another user, as the volumes of Kubernetes do.",
+            AcceptedLoss: "No intact copy exists, and the caller has passed --accept-loss.",
+            DroppedOutput: "A node must not stop for the reader of its log.",
         };
         assert!(reasons.iter().all(|reason| reason.ends_with('.')));
     }
@@ -156,17 +177,14 @@ mod tests {
     #[test]
     fn no_other_file_prints_a_warning() {
         let root = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
-        let mut paths = vec![root.join("src"), root.join("../kv-backup/src")];
+        let programs = ["../kv-cli", "../kv-backup", "../etcd-compat", "../../kv-server"];
+        let mut paths = Vec::from(programs.map(|it| root.join(it).join("src")));
         while let Some(path) = paths.pop() {
             if path.is_dir() {
                 paths.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
-            } else if !path.ends_with("src/warning.rs") {
+            } else {
                 let text = fs::read_to_string(&path).unwrap();
-                assert!(
-                    !text.contains("\"warning:"),
-                    "{} must use `Warning` or `Caveat`",
-                    path.display()
-                );
+                assert!(!text.contains("\"warning:"), "{} must use `Warning`", path.display());
             }
         }
     }
