@@ -1,13 +1,13 @@
 //! A node is closed to other machines unless it is opened. The scenarios are in `closed.sh`, and need `curl`, `ip` and network namespaces.
 
-use std::process::Command;
+use std::{path::Path, process::Command};
 
 use kv_server::require;
-use tests::programs;
+use tests::{programs, releases::V0_7_0};
 
 use crate::tls::words;
 
-fn run(scenario: &str) {
+fn run(scenario: &str, variables: &[(&str, &Path)]) {
     require::program("curl", "curl");
     require::program("ip", "iproute2");
     let (directory, programs) = (tempfile::tempdir().unwrap(), programs!());
@@ -23,7 +23,7 @@ fn run(scenario: &str) {
         scenario,
     ]);
     script.env("SERVER", &programs.node).env("KVCTL", &programs.kvctl).current_dir(&directory);
-    let output = script.output().unwrap();
+    let output = script.envs(variables.iter().copied()).output().unwrap();
     assert!(output.status.success(), "{}", words(&output));
 }
 
@@ -32,7 +32,7 @@ macro_rules! scenarios {
         #[test]
         #[ignore = "needs namespaces and curl"]
         fn $name() {
-            run(stringify!($name));
+            run(stringify!($name), &[]);
         }
     )+};
 }
@@ -52,3 +52,19 @@ scenarios!(
     login_outlasts_a_change_of_the_ca_file,
     cut_over_refuses_a_cluster_that_would_serve_nobody,
 );
+
+fn upgrade(scenario: &str) {
+    run(scenario, &[("PREVIOUS", V0_7_0.programs(&programs!()).node.parent().unwrap())]);
+}
+
+#[test]
+#[ignore = "needs release 0.7.0, namespaces and curl"]
+fn production_cluster_upgrades_from_0_7_0() {
+    upgrade("production_cluster_upgrades_from_0_7_0");
+}
+
+#[test]
+#[ignore = "needs release 0.7.0, namespaces and curl"]
+fn open_cluster_upgrades_from_0_7_0() {
+    upgrade("open_cluster_upgrades_from_0_7_0");
+}

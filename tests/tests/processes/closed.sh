@@ -242,4 +242,58 @@ cut_over_refuses_a_cluster_that_would_serve_nobody() {
     says 0 '' kv --endpoints 127.0.0.1:2379 put a 2
 }
 
+# write NAME COMMAND…: creates one key after the other, each over a new connection, and lists them in the file NAME.
+write() {
+    local number=0
+    until [ -e finished ]; do
+        "${@:2}" --timeout 30s put "$1/$((++number))" x > /dev/null
+        echo "$number" >> "$1"
+    done
+}
+has_more_than() { (($(wc -l < "$2") > $1)); }
+# start_previous SETTINGS
+start_previous() {
+    export PEERS=n1=http://10.0.0.1:4331,n2=http://10.0.0.2:4331,n3=http://10.0.0.3:4331
+    for n in 1 2 3; do SERVER=$PREVIOUS/kv-server start $n "$1"; done
+    eventually admin status --wait 60s
+}
+# upgrade_and_roll_back SETTINGS [OPTION…]: follows the manual, while the clients of both releases write from another machine.
+upgrade_and_roll_back() {
+    local program n name written options=(--endpoints '10.0.0.1:3331,10.0.0.2:3331,10.0.0.3:3331' "${@:2}")
+    touch old new
+    write old "$PREVIOUS/kvctl" "${options[@]}" & pid[old]=$!
+    write new "$KVCTL" "${options[@]}" & pid[new]=$!
+    for program in "$SERVER" "$PREVIOUS/kv-server"; do
+        for n in 1 2 3; do
+            says 0 safe kv "${options[@]}" status --restart n$n --wait 60s
+            stop $n
+            SERVER=$program start $n "$1"
+            says 0 '' kv "${options[@]:2}" --endpoints 10.0.0.$n:3331 put node $n
+            for name in old new; do
+                written=$(wc -l < $name)
+                until has_more_than "$written" $name; do kill -0 "${pid[$name]}"; sleep 0.05; done
+            done
+        done
+    done
+    touch finished
+    for name in old new; do
+        wait "${pid[$name]}"
+        [ "$(kv "${options[@]}" export --prefix $name/ | wc -l)" = "$(wc -l < $name)" ] || fail "a write of the $name client is missing"
+    done
+}
+
+production_cluster_upgrades_from_0_7_0() {
+    local settings="${TLS}required = true"$'\n[auth]\nrequired = true'
+    start_previous "$settings"
+    admin tls require
+    KVCTL=$PREVIOUS/kvctl protect
+    upgrade_and_roll_back "$settings" --tls-ca certs/ca.pem --user alice --password-file password
+}
+
+open_cluster_upgrades_from_0_7_0() {
+    start_previous ''
+    export KV_INSECURE=true
+    upgrade_and_roll_back ''
+}
+
 "$1"
