@@ -23,13 +23,17 @@ pub(crate) fn is_json_secret(text: &str) -> bool {
     serde_json::from_str(text).is_ok_and(|it: Header| it.has_secret())
 }
 
-/// Returns whether a document in `text` is a Secret. It goes by lines, so that a template counts too.
+/// Returns whether a document in `text` is a Secret, or a list with one. It goes by lines, so that a template counts too.
 pub(crate) fn is_yaml_secret(text: &str) -> bool {
     let has = |name, value| text.lines().any(|line| field(line, name) == Some(value));
-    has("kind", "Secret") && has("apiVersion", "v1")
+    let is_in_list = || {
+        text.lines()
+            .any(|line| field(line.trim_start_matches([' ', '-']), "kind") == Some("Secret"))
+    };
+    has("apiVersion", "v1") && (has("kind", "Secret") || has("kind", "List") && is_in_list())
 }
 
-/// Returns the first word of the top-level field on `line`, if that has this name.
+/// Returns the first word of the field at the start of `line`, if that has this name.
 fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
     let value = line.strip_prefix(name)?.strip_prefix(':')?.split_whitespace().next()?;
     Some(value.trim_matches(['"', '\'']))

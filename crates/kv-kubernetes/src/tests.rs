@@ -132,9 +132,13 @@ fn manifests_of_secrets_are_masked() {
     let json = r#"{ "apiVersion": "v1", "data": {"a": "c2VjcmV0"}, "kind": "Secret", "metadata": {"name": "db"} }"#;
     let list = format!(r#"{{"apiVersion": "v1", "items": [{json}], "kind": "List"}}"#);
     let yaml = "---\r\napiVersion: v1\r\ndata:\r\n  a: c2VjcmV0\r\nkind: 'Secret' # db\r\n";
-    for (manifest, summary) in
-        [(json, "Secret db"), (&list, "List with a Secret"), (yaml, "Secret in YAML")]
-    {
+    let yaml_list = "apiVersion: v1\nitems:\n- apiVersion: v1\n  data:\n    a: c2VjcmV0\n  kind: Secret\nkind: List\n";
+    for (manifest, summary) in [
+        (json, "Secret db"),
+        (&list, "List with a Secret"),
+        (yaml, "Secret in YAML"),
+        (yaml_list, "Secret in YAML"),
+    ] {
         let object = Object::of(manifest.as_bytes()).unwrap();
         assert_eq!((object.is_secret(), &*object.summary()), (true, summary));
         assert!(!object.text(Secrets::Masked).contains("c2Vj"), "{manifest}");
