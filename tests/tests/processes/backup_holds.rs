@@ -90,6 +90,10 @@ async fn a_backup_reads_history_that_clients_see_as_compacted() {
     shell(&cluster, ONCE, 0);
     assert_eq!(covered(&cluster), [(2, 6)]);
     assert_eq!(shell(&cluster, "kvctl log --since 3 --until 5 --backup dest", 0), expected);
+    // The prefix of an unchanged key is in the snapshot or in a segment, and a typo in neither.
+    for (selection, code) in [("2 2 --prefix a", 0), ("6 6 --prefix b", 0), ("2 6 --prefix c", 1)] {
+        shell(&cluster, &format!("kvctl diff {selection} --backup dest"), code);
+    }
     assert_restores(&cluster, 6);
     assert_eq!(slot(&cluster)["held_bytes"], 0);
 

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use kv_client_core::Stamp;
-use kv_types::{Change, IncarnationId, unix_ms};
+use kv_types::{Change, IncarnationId, KeyRange, KeyValue, unix_ms};
 
 use super::catalog::{Catalog, readable};
 use super::destination::Destination;
@@ -100,46 +100,67 @@ impl History {
         let Some((first, last)) = revisions().min().zip(revisions().max()) else {
             return Ok(Values::new(keys.len()));
         };
+        let store = |values: &mut Values, key: &[u8], revision, now| {
+            find(keys, key, revision).map_or(Ok(()), |index| values.set(index, now))
+        };
+        self.fold((first, last), || Values::new(keys.len()), store).await
+    }
+
+    /// Returns whether `range` has had a key between the last snapshot and `revision`. This reads that whole snapshot.
+    pub async fn mentions(&self, range: &KeyRange, revision: u64) -> Result<bool, BackupError> {
+        let check = |found: &mut bool, key: &[u8], _revision, _now| {
+            *found |= range.contains(key);
+            Ok(())
+        };
+        self.fold((revision, revision), || false, check).await
+    }
+
+    /// Calls `each` with the keys of the newest intact snapshot up to the revision `first`, and with the changes up to `last`.
+    async fn fold<T>(
+        &self,
+        (first, last): (u64, u64),
+        initial: impl Fn() -> T,
+        each: impl Fn(&mut T, &[u8], u64, Option<KeyValue>) -> Result<(), BackupError>,
+    ) -> Result<T, BackupError> {
         let (first, mut unusable) = (Target::Revision(first), None);
         for id in first.bases(&self.catalog) {
-            let mut values = match readable(self.look_up(id, keys).await)? {
-                Ok(values) => values,
-                Err(problem) => {
-                    self.from.warn(
-                        Warning::BackupDamage,
-                        &format!("{problem}; looking for an older snapshot"),
-                    );
-                    unusable.get_or_insert(problem);
-                    continue;
-                }
-            };
-            let update = |change: Change, _stamp| match find(keys, &change.key, change.revision) {
-                Some(index) => values.set(index, change.now),
-                None => Ok(()),
-            };
-            if id.revision < last {
-                self.replay(id.revision, last, update).await?;
+            let mut state = initial();
+            let visit =
+                |item: KeyValue| each(&mut state, &item.key.clone(), id.revision, Some(item));
+            if let Err(problem) = readable(self.scan(id, visit).await)? {
+                self.from.warn(
+                    Warning::BackupDamage,
+                    &format!("{problem}; looking for an older snapshot"),
+                );
+                unusable.get_or_insert(problem);
+                continue;
             }
-            return Ok(values);
+            if id.revision < last {
+                let visit = |it: Change, _stamp| each(&mut state, &it.key, it.revision, it.now);
+                self.replay(id.revision, last, visit).await?;
+            }
+            return Ok(state);
         }
         Err(unusable.unwrap_or_else(|| first.too_old(&self.catalog)))
     }
 
-    /// Finds keys in a snapshot.
-    async fn look_up(&self, id: SnapshotId, keys: &[(&[u8], u64)]) -> Result<Values, BackupError> {
+    /// Calls `each` with every key of a snapshot.
+    async fn scan(
+        &self,
+        id: SnapshotId,
+        mut each: impl FnMut(KeyValue) -> Result<(), BackupError>,
+    ) -> Result<(), BackupError> {
         let (input, _head) = id.download(&self.from).await?;
         // Only the end of the file proves that it is intact.
-        let (mut reader, mut values) = (Reader::rewind(&input)?, Values::new(keys.len()));
+        let mut reader = Reader::rewind(&input)?;
         while let Some(record) = reader.next()? {
-            if let Record::Key(item) = record
-                && let Some(index) = find(keys, &item.key, id.revision)
-            {
-                values.set(index, Some(item))?;
+            if let Record::Key(item) = record {
+                each(item)?;
             }
             // Ctrl-C needs the runtime.
             tokio::task::consume_budget().await;
         }
-        Ok(values)
+        Ok(())
     }
 
     fn base(&self, target: Target) -> Result<SnapshotId, BackupError> {

@@ -104,9 +104,12 @@ impl History {
         read.await.map(drop).map_err(Failure::Read)
     }
 
-    /// Returns whether `range` is known to have no key at a revision. A backup would have to be read whole for that.
+    /// Returns whether `range` is known to have no key at a revision.
     pub(super) async fn is_empty(&self, range: &KeyRange, revision: u64) -> Result<bool, Failure> {
-        let Self::Cluster(kv) = self else { return Ok(false) };
+        let kv = match self {
+            Self::Backup(backup) => return Ok(!backup.mentions(range, revision).await?),
+            Self::Cluster(kv) | Self::Both(_, kv) => kv,
+        };
         let read = kv.range(range.clone()).limit(1).keys_only().at(revision);
         read.await.map(|page| page.items.is_empty()).map_err(Failure::Read)
     }
