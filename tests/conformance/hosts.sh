@@ -119,6 +119,8 @@ make_root() {
             [ -e "$1$library" ] || attach "$library" "$1$library"
         done
     done
+    # It finds the libraries outside the default directories, such as those of a newer GCC.
+    [ -e "$1/etc/ld.so.cache" ] || attach /etc/ld.so.cache "$1/etc/ld.so.cache"
     attach hosts "$1/etc/hosts"
     attach /proc "$1/proc"
     attach /dev/null "$1/dev/null"
