@@ -539,7 +539,7 @@ pub struct Denial {
     pub own_role: Option<String>,
 }
 
-/// What a denied request needed.
+/// The requirement that a denied request did not meet.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Lacking {
     /// A permission of a role.

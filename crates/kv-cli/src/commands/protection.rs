@@ -1,4 +1,4 @@
-//! What the nodes report about their protection, for the commands that raise it or rely on it.
+//! The protection that the nodes report, for the commands that raise it or rely on it.
 
 use kv_backup::snapshot::{Head, SavedAccess};
 use kv_client_core::{Client, ClusterStatus, ErrorKind};
