@@ -9,6 +9,13 @@ survivor() { kubectl exec kv-3 -- kvctl "$@"; }
 
 is_superseded() { kubectl logs "$1" -c kv | grep 'superseded by a takeover'; }
 
+# One of three voters cannot vouch for all that they have acknowledged.
+lists_incompletely() {
+    local status=0
+    survivor members lost-writes || status=$?
+    ((status == 6))
+}
+
 has_continued_backup() {
     kvctl backup verify "$WORK/share/$namespace/kv" -o json > /dev/null &&
         kvctl log --backup "$WORK/share/$namespace/kv" after | grep takeover
@@ -38,7 +45,7 @@ ok "the standby has taken over, and the backup continues"
 
 kubectl uncordon --selector kubernetes.io/hostname > /dev/null
 eventually is_superseded kv-2
-eventually survivor members lost-writes
+eventually lists_incompletely
 survivor members rejoin --yes
 eventually kubectl wait --for condition=Ready pod kv-{0,1,2}
 step switch-back 4 survivor members switch kv-{0,1,2,3} --wait 2m
