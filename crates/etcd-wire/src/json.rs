@@ -1,6 +1,6 @@
 //! etcd's JSON mapping: bytes as base64, 64-bit integers as strings, and enums by name. Default values are omitted.
 //!
-//! Input is as tolerant as protojson: `null` stands for the default, and unknown fields are ignored. An unknown enum name
+//! Input is as tolerant as the parsers of etcd 3.4 and 3.7: `null` stands for the default, and unknown fields are ignored. An unknown enum name
 //! is an error, though, since a default in its place would change the meaning of a comparison.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "only one JSON type is expected")]
@@ -80,9 +80,56 @@ where
     serde_json::from_value(Value::Object(Map::from_iter([field]))).map(Some).map_err(Error::custom)
 }
 
-fn decode<E: Error>(text: &str) -> Result<Bytes, E> {
-    // Accept both the standard and the URL-safe alphabet.
-    let text = text.replace('-', "+").replace('_', "/");
+/// Decodes the first message in `text`, and returns it with its length. Returns `None` if there is only white space.
+///
+/// As in etcd 3.4, `null` is an empty message, and the last of repeated fields counts.
+pub fn first_message<T: DeserializeOwned + Default>(
+    text: &[u8],
+) -> Option<serde_json::Result<(T, usize)>> {
+    fn first<T: DeserializeOwned>(text: &[u8]) -> Option<serde_json::Result<(T, usize)>> {
+        let mut values = serde_json::Deserializer::from_slice(text).into_iter();
+        Some(values.next()?.map(|value| (value, values.byte_offset())))
+    }
+    let without_repeats = || {
+        let (mut value, length) = first::<Value>(text)?.ok()?;
+        drop_aliases(&mut value);
+        Some((serde_json::from_value(value).ok()?, length))
+    };
+    let message = first::<Option<T>>(text)?.or_else(|error| without_repeats().ok_or(error));
+    Some(message.map(|(message, length)| (message.unwrap_or_default(), length)))
+}
+
+/// Removes each field that is also there under its name in camel case.
+fn drop_aliases(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(drop_aliases),
+        Value::Object(fields) => {
+            let camel_case =
+                fields.keys().filter(|name| !name.contains('_')).map(|name| name.to_lowercase());
+            let camel_case = std::collections::BTreeSet::from_iter(camel_case);
+            fields.retain(|name, _| {
+                !name.contains('_') || !camel_case.contains(&name.replace('_', ""))
+            });
+            fields.values_mut().for_each(drop_aliases);
+        }
+        _ => {}
+    }
+}
+
+/// A field of bytes: base64 in either alphabet and with line breaks, or a list of numbers, as Go reads it.
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "no base64: expected a string")]
+enum Encoded {
+    Text(String),
+    Numbers(Vec<u8>),
+}
+
+fn decode<E: Error>(encoded: Encoded) -> Result<Bytes, E> {
+    let mut text = match encoded {
+        Encoded::Text(text) => text.replace('-', "+").replace('_', "/"),
+        Encoded::Numbers(bytes) => return Ok(bytes.into()),
+    };
+    text.retain(|it| !matches!(it, '\r' | '\n'));
     BASE64.decode(text).map(Bytes::from).map_err(|error| E::custom(format!("no base64: {error}")))
 }
 
@@ -94,7 +141,7 @@ pub(crate) mod base64 {
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
-        decode(&Option::<String>::deserialize(from)?.unwrap_or_default())
+        Option::deserialize(from)?.map_or(Ok(Bytes::new()), decode)
     }
 }
 
@@ -107,7 +154,7 @@ pub(crate) mod keys {
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Bytes>, D::Error> {
-        nullable::<Vec<String>, D>(from)?.iter().map(|it| decode(it)).collect()
+        nullable::<Vec<Encoded>, D>(from)?.into_iter().map(decode).collect()
     }
 }
 
@@ -128,7 +175,7 @@ pub(crate) mod number {
         D: Deserializer<'de>,
     {
         let value = Value::deserialize(from)?;
-        let number = if value.is_null() { Some(0) } else { integer(&value) };
+        let number = if value.is_null() || value == "null" { Some(0) } else { integer(&value) };
         number.and_then(|number| T::try_from(number).ok()).ok_or_else(|| {
             D::Error::custom(format!("{value} is not an integer in the range of its field"))
         })
@@ -140,7 +187,7 @@ fn integer(value: &Value) -> Option<i128> {
     /// Larger floating-point numbers may have been rounded while they were parsed.
     const EXACT_MAX: f64 = (1_u64 << 53) as f64;
     let text = match value {
-        Value::String(text) => text.clone(),
+        Value::String(text) => text.trim_ascii().to_owned(),
         Value::Number(number) if !number.is_f64() || number.as_f64()?.abs() < EXACT_MAX => {
             number.to_string()
         }
@@ -278,7 +325,7 @@ mod tests {
         }
         assert_eq!(read(r#""-9.007199254740993e15""#), Some(-9_007_199_254_740_993));
         assert_eq!(read("9223372036854775807"), Some(i64::MAX));
-        let quoted = [r#""""#, r#"" 3""#, r#"".-5e2""#, r#""1e99""#, r#""1e-2147483648""#];
+        let quoted = [r#""""#, r#""3 3""#, r#"".-5e2""#, r#""1e99""#, r#""1e-2147483648""#];
         let plain = ["30.5", "true", "[]", "9223372036854775808", "9.007199254740993e15"];
         for wrong in quoted.into_iter().chain(plain) {
             assert_eq!(read(wrong), None, "{wrong}");
@@ -297,6 +344,26 @@ mod tests {
         assert_eq!(user.unwrap(), UserAddRequest::default());
         let watch = serde_json::from_str::<WatchCreateRequest>(r#"{"filters":null}"#);
         assert_eq!(watch.unwrap(), WatchCreateRequest::default());
+    }
+
+    #[test]
+    fn accepts_what_the_parsers_of_go_accept() {
+        let read = |text: &str| {
+            super::first_message::<PutRequest>(text.as_bytes()).unwrap().map(|it| it.0)
+        };
+        let expected =
+            PutRequest { value: "abcd".into(), lease: 7, prev_kv: true, ..PutRequest::default() };
+        for fields in [
+            r#""value":"YWJj\r\nZA=\n=\n","lease":" 7 ""#,
+            r#""value":[97,98,99,100],"lease":7"#,
+            r#""value":"YQ==","value":"YWJjZA==","lease":7,"prev_kv":false"#,
+        ] {
+            assert_eq!(read(&format!(r#"{{"prevKv":true,{fields}}}"#)).unwrap(), expected);
+        }
+        assert_eq!(read("null").unwrap(), PutRequest::default());
+        for wrong in [r#"{"value":"YW Jj"}"#, r#"{"value":[256]}"#, r#"{"value":7}"#] {
+            assert!(read(wrong).is_err(), "{wrong}");
+        }
     }
 
     #[test]

@@ -29,3 +29,5 @@ pub mod metrics;
 pub mod records;
 
 pub use frame::{PREFIX_BYTES, Prefix, append_frame, framed};
+
+pub use self::json::first_message;

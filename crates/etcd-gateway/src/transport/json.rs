@@ -13,9 +13,11 @@ use hyper::{
 use kv_net::IncomingBody;
 use kv_service::BodyMemory;
 use serde::{Serialize, de::DeserializeOwned};
-use serde_json::{Deserializer, json};
+use serde_json::json;
 use tokio::task::coop::consume_budget;
 use tonic::{Code, Status, body::Body};
+
+use etcd_wire::first_message;
 
 use crate::{
     caller::Caller,
@@ -69,14 +71,14 @@ pub(crate) async fn read_one<Q: DeserializeOwned + Default>(
     let items = body.iter().filter(|byte| **byte == b',').count();
     cover(caller, &mut memory, body.len(), items).await?;
     // As in etcd, anything after the first object is ignored.
-    let decode = || Deserializer::from_slice(&body).into_iter().next();
+    let decode = || first_message(&body).map(|it| it.map(|(message, _length)| message));
     let object = caller.service().offload().run(body.len(), decode).await;
     let object = object.unwrap_or_else(|| Ok(Q::default()));
     Ok((object.map_err(|error| malformed(&error))?, memory))
 }
 
 /// Validates the concatenated objects in a request, and returns a stream that decodes them one at a time.
-pub(crate) async fn read_all<Q: DeserializeOwned + Send>(
+pub(crate) async fn read_all<Q: DeserializeOwned + Default + Send>(
     caller: &Caller,
     request: Request<IncomingBody>,
     permit: &Arc<CallPermit>,
@@ -84,25 +86,29 @@ pub(crate) async fn read_all<Q: DeserializeOwned + Send>(
     let (mut body, mut memory) = read_body(caller, request, permit).await?;
     cover(caller, &mut memory, body.len(), 0).await?;
     let mut memory = Some(memory);
-    validate_all::<Q>(&body).await?;
+    body.truncate(validate_all::<Q>(&body).await?);
     Ok(stream::iter(std::iter::from_fn(move || {
-        let mut objects = Deserializer::from_slice(&body).into_iter::<Q>();
-        let (object, end) = (objects.next(), objects.byte_offset());
-        body = body.slice(end..);
-        if object.is_none() {
+        let Some(Ok((object, length))) = first_message::<Q>(&body) else {
             drop((std::mem::take(&mut body), memory.take()));
-        }
-        Some(object?.map_err(|error| malformed(&error)))
+            return None;
+        };
+        body = body.slice(length..);
+        Some(Ok(object))
     })))
 }
 
-/// Decodes and discards concatenated objects. A body can hold a hundred thousand, so other connections are served in between.
-async fn validate_all<Q: DeserializeOwned>(body: &[u8]) -> GrpcResult<()> {
-    for object in Deserializer::from_slice(body).into_iter::<Q>().map(|it| it.map(drop)) {
-        object.map_err(|error| malformed(&error))?;
+/// Decodes and discards concatenated objects, and returns their length. As in etcd, what follows them is ignored. A body can hold
+/// a hundred thousand, so other connections are served in between.
+async fn validate_all<Q: DeserializeOwned + Default>(body: &[u8]) -> GrpcResult<usize> {
+    let mut end = 0;
+    while (end == 0 || body[end..].trim_ascii_start().starts_with(b"{"))
+        && let Some(length) =
+            first_message::<Q>(&body[end..]).map(|it| it.map(|(_object, length)| length))
+    {
+        end += length.map_err(|error| malformed(&error))?;
         consume_budget().await;
     }
-    Ok(())
+    Ok(end)
 }
 
 /// Returns the response to a unary call.

@@ -115,6 +115,12 @@ async fn json_responses_match_etcd() {
         ("auth/user/delete", r#"{"name":"ann"}"#),
         ("auth/user/delete", r#"{"name":"ann"}"#),
         ("auth/enable", "{}"),
+        // The parsers of Go are lenient. All releases of etcd accept these.
+        ("kv/put", r#"{"key":"bA==","value":"YW\nJj\r\n\n"}"#),
+        ("kv/put", r#"{"key":"bA==","value":"YR==","prevKv":true,"note":[{}]} and more"#),
+        ("kv/range", r#"{"key":"bA==","limit":"1e0","revision":-0,"range_end":null}"#),
+        ("kv/txn", r#"{"compare":[{"key":"bA==","target":3,"value":"YW\nJj"}],"failure":null}"#),
+        ("kv/deleterange", r#" {"key":"bA==","prev_kv":true}"#),
     ] {
         let theirs = UnixStream::connect(etcd.directory.path().join("localhost:1")).await.unwrap();
         let ours = TcpStream::connect(&address).await.unwrap();
