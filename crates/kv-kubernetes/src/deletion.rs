@@ -1,39 +1,5 @@
 //! [`Deletion`]: the keys that Kubernetes deletes together with a namespace or a `CustomResourceDefinition`.
 
-use serde::{Deserialize, de::IgnoredAny};
-
-use crate::{Object, Stored, wire};
-
-/// The numbers of `metadata` in an object, and of `deletionTimestamp` in that.
-const METADATA: u64 = 1;
-const DELETION_TIMESTAMP: u64 = 9;
-
-/// Returns whether a value is an object with a `deletionTimestamp`, or `None` if it is encrypted.
-#[must_use]
-pub fn is_being_deleted(value: &[u8]) -> Option<bool> {
-    #[derive(Deserialize)]
-    struct Json {
-        metadata: Metadata,
-    }
-    #[derive(Deserialize)]
-    #[serde(rename_all = "camelCase")]
-    struct Metadata {
-        deletion_timestamp: Option<IgnoredAny>,
-    }
-    Some(match Object::of(value).map(|object| object.0) {
-        Some(Stored::Encrypted { .. }) => return None,
-        Some(Stored::Plain { fields, .. }) => {
-            let time =
-                wire::bytes(fields, METADATA).and_then(|it| wire::bytes(it, DELETION_TIMESTAMP));
-            time.is_some_and(|time| !time.is_empty())
-        }
-        Some(Stored::JsonSecret(_) | Stored::YamlSecret(_)) | None => {
-            serde_json::from_slice::<Json>(value)
-                .is_ok_and(|object| object.metadata.deletion_timestamp.is_some())
-        }
-    })
-}
-
 /// An object whose deletion removes others.
 #[derive(Clone, Debug)]
 pub struct Deletion {
@@ -124,21 +90,5 @@ mod tests {
         ] {
             assert!(!includes(path), "{path}");
         }
-    }
-
-    #[test]
-    fn deletion_timestamp_is_found_only_in_the_metadata() {
-        let json = |text: &str| is_being_deleted(text.as_bytes());
-        assert_eq!(
-            json(r#"{"metadata":{"deletionTimestamp":"2026-01-01T00:00:00Z"}}"#),
-            Some(true)
-        );
-        assert_eq!(
-            json(r#"{"metadata":{"deletionTimestamp":null},"deletionTimestamp":1}"#),
-            Some(false)
-        );
-        assert_eq!(json("k8s:enc:aescbc:v1:key:data"), None);
-        let object = b"k8s\0\n\x07\n\x02v1\x12\x01K\x12\x06\n\x04\x4a\x02\x08\x01";
-        assert_eq!(is_being_deleted(object), Some(true));
     }
 }

@@ -8,7 +8,7 @@ pub(crate) enum Value<'a> {
     Bytes(&'a [u8]),
 }
 
-fn varint(input: &mut &[u8]) -> Option<u64> {
+pub(crate) fn varint(input: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..u64::BITS).step_by(7) {
         let byte = *input.split_off_first()?;
