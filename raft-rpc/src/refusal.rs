@@ -112,6 +112,9 @@ fn describe_code(code: u8) -> String {
     if (Refusal::Unknown { code }) == Refusal::TLS_REQUIRED {
         return "takes only connections with TLS".to_owned();
     }
+    if (Refusal::Unknown { code }) == Refusal::SUPERSEDED {
+        return format!("is {}", kv_types::takeover::SUPERSEDED);
+    }
     format!("refused with code {code}, which this version does not know")
 }
 
@@ -121,6 +124,9 @@ impl Refusal {
 
     /// The node only accepts TLS connections.
     pub const TLS_REQUIRED: Self = Self::Unknown { code: 13 };
+
+    /// A takeover has superseded the node. It says so from protocol version 13 on.
+    pub const SUPERSEDED: Self = Self::Unknown { code: 14 };
 
     /// Returns the wire fields: code, found and expected.
     pub(crate) fn numbers(self) -> (u8, u128, u128) {

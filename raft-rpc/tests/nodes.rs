@@ -194,6 +194,18 @@ fn add_takeover(file: &mut String) {
         let request = ManageRequest::Takeover(request);
         add(file, NativeRequest::Manage { request, timeout_ms: 9 });
     }
+    let page = Response::Compacted { oldest: 5 };
+    for response in [TakeoverResponse::Done, TakeoverResponse::Page(page.clone())] {
+        add(file, NativeResponse::Manage(Ok(ManageResponse::Takeover(response))));
+    }
+    // A superseded node replies to a read with a bare outcome.
+    for outcome in [Ok(page), Err(Fault::NoLeader { node: 3 })] {
+        add(file, outcome);
+    }
+}
+
+/// Returns the responses that have gained fields since version 12, with or without values in those.
+fn grown_takeover_responses(has_values: bool) -> [NativeResponse; 2] {
     let data = DataReport {
         generation: 1,
         log_end: (2, 3),
@@ -203,21 +215,26 @@ fn add_takeover(file: &mut String) {
         age_ms: Some(7),
         shared_revision: Some(8),
     };
-    let member = |id, data| Growing(MemberReport { id, name: "n".to_owned(), data });
-    let members = vec![member(1, Ok(Growing(data)))];
-    let page = Response::Compacted { oldest: 5 };
-    for response in [
-        TakeoverResponse::Done,
-        TakeoverResponse::Plan(Growing(TakeoverPlan { source: 1, voters: vec![1, 2], members })),
+    let member = |id, data| {
+        Growing(MemberReport {
+            id,
+            name: "n".to_owned(),
+            data,
+            is_conclusive: has_values.then_some(true),
+        })
+    };
+    let plan = TakeoverPlan {
+        source: 1,
+        voters: vec![1, 2],
+        members: vec![member(1, Ok(Growing(data)))],
+        delayed: Vec::from_iter(has_values.then(|| (2, "lags".to_owned()))),
+        can_end_leases: has_values,
+    };
+    [
+        TakeoverResponse::Plan(Growing(plan)),
         TakeoverResponse::Members(vec![member(3, Err("down".to_owned()))]),
-        TakeoverResponse::Page(page.clone()),
-    ] {
-        add(file, NativeResponse::Manage(Ok(ManageResponse::Takeover(response))));
-    }
-    // A superseded node replies to a read with a bare outcome.
-    for outcome in [Ok(page), Err(Fault::NoLeader { node: 3 })] {
-        add(file, outcome);
-    }
+    ]
+    .map(|it| NativeResponse::Manage(Ok(ManageResponse::Takeover(it))))
 }
 
 /// The JSON messages of this version are pinned in `crates/kv-node/tests/golden`.
@@ -250,7 +267,17 @@ fn messages_of_version_12_match_golden_bytes() {
     add(&mut found, LeaderResponse::Echo("x".into()));
     add_ttls_and_watches(&mut found);
     add_takeover(&mut found);
-    assert_eq!(found, include_str!("golden/v12.txt"));
+    let lines = Vec::from_iter(include_str!("golden/v12.txt").lines());
+    let (grown, same): (Vec<&[_; 2]>, Vec<_>) =
+        lines.as_chunks().0.iter().partition(|[message, _]| message.contains("MemberReport"));
+    assert_eq!(Vec::from_iter(found.lines()), Vec::from_iter(same.into_iter().flatten().copied()));
+    let decode = |[_, hex]: &[&str; 2]| {
+        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+        postcard::from_bytes::<NativeResponse>(&Vec::from_iter((2..hex.len()).step_by(2).map(byte)))
+            .unwrap()
+    };
+    let decoded = Vec::from_iter(grown.into_iter().map(decode));
+    assert_eq!(format!("{decoded:?}"), format!("{:?}", grown_takeover_responses(false)));
 }
 
 /// `BLESS=overwrite` rewrites the file while the version is unreleased.
@@ -266,6 +293,12 @@ fn messages_of_version_13_match_golden_bytes() {
     add(&mut found, LeaderResponse::Access("x".into()));
     add(&mut found, ManageRequest::MayUse(KeyRange::prefix("a/")));
     add(&mut found, ManageResponse::MayUse(true));
+    add(&mut found, ManageRequest::AccessDigest);
+    add(&mut found, ManageResponse::AccessDigest(7));
+    add(&mut found, TakeoverRequest::StartEndingLeases { source: 1, voters: vec![1, 2] });
+    add(&mut found, TakeoverRequest::ReadAccess(3));
+    add(&mut found, TakeoverResponse::Access(Some(Default::default())));
+    grown_takeover_responses(true).into_iter().for_each(|it| add(&mut found, it));
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/v13.txt");
     if std::env::var_os("BLESS").is_some() {
         std::fs::write(path, &found).unwrap();

@@ -162,6 +162,7 @@ pub mod internals {
             clocks::{VoterClocks, node_summary, own_summary},
             cluster::from_statuses,
             health::Contact,
+            lost_writes::witnesses,
             takeover::Takeovers,
             upgrade::first_release,
         },
@@ -174,6 +175,7 @@ pub mod internals {
             keys::value_too_large,
             many::read_together,
             operation::mismatch,
+            transaction::as_put,
             ttl::LeaseHistory,
         },
         net::{

@@ -76,15 +76,17 @@ fn is_read_only_transaction(request: &Request) -> bool {
     )
 }
 
-/// Returns whether a request is a transaction that writes only while a restore is in progress.
-fn is_part_of_restore(request: &Request) -> bool {
+/// Returns whether a request is a transaction that brings back earlier values, which it shows by first checking the marker of a
+/// restore. Outside a restore, that counts only on a node that `serves_etcd`, where its client could write the same values anyway.
+fn restores_values(request: &Request, serves_etcd: bool) -> bool {
     let Request::Write(WriteRequest { operation: WriteOperation::Transaction(txn), .. }) = request
     else {
         return false;
     };
     let needs_marker = |Compare { keys, check }: &Compare| {
         matches!(keys, CompareKeys::One(key) if key == RESTORE_MARKER)
-            && matches!(check, Check::Exists | Check::Value(..))
+            && (matches!(check, Check::Exists | Check::Value(..))
+                || serves_etcd && *check == Check::Absent)
     };
     txn.otherwise.is_empty() && txn.when.first().is_some_and(needs_marker)
 }
@@ -329,7 +331,7 @@ impl Service {
 
         match ctx.protocol.is_etcd() {
             true => validation::check(&self.etcd_limits(), node, &request)?,
-            false if is_part_of_restore(&request) => {
+            false if restores_values(&request, self.local.settings.load().etcd) => {
                 validation::check(&self.restore_limits(), node, &request)?;
             }
             false => validation::check(&self.local.limits, node, &request)?,

@@ -87,7 +87,7 @@ pub use kv_node::{
     base::{
         account::{Account, Charge},
         body_memory::BodyMemory,
-        client_gate::ClientGate,
+        client_gate::{ClientGate, superseded_refusal},
         holds::{HOLD_TIME, Hold},
         memory::{MemoryBudget, MemoryUse},
         offload::Offload,

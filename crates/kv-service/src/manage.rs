@@ -78,11 +78,27 @@ impl Service {
             ManageRequest::Takeover(request) => {
                 ManageResponse::Takeover(self.take_over(ctx, request).await?)
             }
+            ManageRequest::AccessDigest => {
+                let checked = self.auth_of(ctx).check_export();
+                checked.inspect_err(|error| {
+                    self.deny(ctx, Operation::Admin, "access_digest", error)
+                })?;
+                ManageResponse::AccessDigest(self.access_digest(timeout / 2).await?)
+            }
             ManageRequest::MayUse(range) => {
                 let needs = [Need::Read, Need::Write].map(|need| need(Keys::Range(&range)));
                 ManageResponse::MayUse(needs.into_iter().all(|need| self.permits(ctx, need)))
             }
         })
+    }
+
+    async fn access_digest(&self, timeout: Duration) -> Outcome<u64> {
+        self.barrier(timeout).await?;
+        let state = self.state.clone();
+        // The auth revision reveals a change that was taken back, which the backup may have exported in between.
+        let digest = move || Ok(state.access_digest()? ^ state.access().applied().revision());
+        let stopping = Fault::ShuttingDown { node: self.local.node() };
+        kv_runtime::spawn_blocking(digest).await.unwrap_or(Err(stopping))
     }
 
     async fn take_over(
@@ -100,13 +116,18 @@ impl Service {
             })?;
         }
         let record = match &request {
-            TakeoverRequest::Start { source, voters } => Some(
-                Record::action("takeover").with("source", *source).with("voters", voters.clone()),
+            TakeoverRequest::Start { source, voters }
+            | TakeoverRequest::StartEndingLeases { source, voters } => Some(
+                Record::action("takeover")
+                    .with("source", *source)
+                    .with("voters", voters.clone())
+                    .with("keeps_leases", matches!(request, TakeoverRequest::Start { .. })),
             ),
             TakeoverRequest::Rejoin(node) => Some(Record::action("rejoin").with("member", *node)),
             TakeoverRequest::Plan { .. }
             | TakeoverRequest::ListSuperseded
-            | TakeoverRequest::Read(..) => None,
+            | TakeoverRequest::Read(..)
+            | TakeoverRequest::ReadAccess(_) => None,
         };
         let result = Box::pin(self.takeovers.execute(request)).await;
         if let Some(record) = record {

@@ -5,8 +5,8 @@
 
 use kv_types::{
     AccessChange, AdminRequest, BackupRequest, Check, CompareKeys, Condition, Fault, GetRequest,
-    Import, KeyRange, NESTING_MAX, RangeRequest, Request, STAMPS_MAX, WatchRequest, WriteOperation,
-    WriteRequest,
+    Import, KeyRange, LEASE_FENCE, NESTING_MAX, RangeRequest, Request, STAMPS_MAX, WatchRequest,
+    WriteOperation, WriteRequest,
 };
 
 use crate::{
@@ -80,6 +80,8 @@ pub(crate) fn check_write(limits: &Limits, node: u64, request: &WriteRequest) ->
         WriteOperation::GrantLease { ttl_ms } => kv_types::ttl::check_ttl(*ttl_ms),
         WriteOperation::Ordered(transaction) => limits.check_txn(node, Txn::Ordered(transaction)),
         WriteOperation::GrantLeaseAs { lease: 0, .. } => bad("leases are numbered from 1"),
+        WriteOperation::GrantLeaseAs { lease: LEASE_FENCE, .. }
+        | WriteOperation::RevokeLease { lease: LEASE_FENCE } => bad("that lease id is reserved"),
         WriteOperation::GrantLeaseAs { ttl_ms: TTL_MS_MIN..=LONG_TTL_MS_MAX, .. } => Ok(()),
         WriteOperation::GrantLeaseAs { .. } => bad("a lease lives 500 ms to 285 years"),
         WriteOperation::Import(import) => limits.check_import(node, import),

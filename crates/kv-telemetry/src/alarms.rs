@@ -28,6 +28,10 @@ use kv_types::legacy::connection_alarm;
 use std::{fmt, time::Duration};
 
 use kv_replica::{RESUME_PERCENT, Usage, WARN_PERCENT};
+use kv_types::{
+    health::{SWITCHING, SWITCHING_ADVICE},
+    takeover::{SUPERSEDED, SUPERSEDED_ADVICE},
+};
 
 use crate::{divergence::Verdict, metrics::label_enum};
 
@@ -59,6 +63,8 @@ label_enum! {
         JobFailing = "job_failing",
         ClientCertificate = "client_certificate",
         Settings = "settings",
+        Superseded = "superseded",
+        Switching = "switching",
     }
 }
 
@@ -111,6 +117,10 @@ pub struct Sample {
     pub hold_problem: Option<String>,
     /// The background job that keeps failing.
     pub failing_job: Option<String>,
+    /// Whether a takeover has superseded the node.
+    pub is_superseded: bool,
+    /// Whether the membership is joint.
+    pub is_switching: bool,
 }
 
 /// The usage of a limited resource.
@@ -323,6 +333,14 @@ fn evaluate(kind: Kind, sample: &Sample) -> Finding {
                 for_time: GRACE_PERIOD,
             },
         },
+        Kind::Superseded if sample.is_superseded => Finding::Bad {
+            text: format!("this node is {SUPERSEDED}: {SUPERSEDED_ADVICE}"),
+            for_time: at_once,
+        },
+        Kind::Superseded => Finding::Good { for_time: at_once },
+        Kind::Switching => {
+            after_grace_period(sample.is_switching, || format!("{SWITCHING}: {SWITCHING_ADVICE}"))
+        }
         Kind::KeptData => while_present(sample.kept_data.as_ref()),
         Kind::Address => while_present(sample.address_problem.as_ref()),
         Kind::Backup => while_present(sample.hold_problem.as_ref()),

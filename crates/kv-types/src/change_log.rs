@@ -10,6 +10,10 @@ use crate::Change;
 /// owners connect. Granting it requires the `admin` permission. The first write to a key that is not an import ends it.
 pub const LEASE_HOLD: u64 = 0xFFFF_FFFF_686F_6C64;
 
+/// The id of a lease without keys that a takeover or a recovery grants. While it exists, no older lease can be renewed. Clients can
+/// neither list, grant nor revoke it.
+pub const LEASE_FENCE: u64 = 0xFFFF_FFFF_6665_6E63;
+
 /// The history and the leases of another store.
 pub trait ChangeLog: Send + Sync {
     /// Returns the compaction revision. The store is at this revision if it has no later change.

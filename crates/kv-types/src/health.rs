@@ -14,11 +14,20 @@ pub const CATCH_UP_TIME: Duration = Duration::from_secs(1);
 pub const STUCK: &str = "it is stuck and does not catch up: \
                          see its log and the leader's, and check the network between them";
 
+/// The problem of a cluster that is [switching](Health::Switching).
+pub const SWITCHING: &str =
+    "a change of the voters is unfinished, and needs a majority of both the old and the new ones";
+/// What to do about it.
+pub const SWITCHING_ADVICE: &str = "start the nodes that are down and restore the links between them, and it completes by itself; \
+                                    only if one of the majorities is lost for good, run `kvctl members takeover`";
+
 /// The condition of a cluster. If several apply, the first takes precedence.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Health {
     /// Too few nodes have reported for a verdict.
     Unknown,
+    /// There is no leader, and a change of the voters is half done.
+    Switching,
     /// Too few voters are up to elect a leader.
     NoQuorum,
     /// Enough voters are up, but there is no leader.
@@ -158,7 +167,28 @@ impl<'a> Cluster<'a> {
     }
 
     fn has_quorum_of(&self, counts: impl Fn(&Member<'a>) -> bool) -> bool {
-        self.voters().filter(|member| member.is_up && counts(member)).count() >= self.quorum_size()
+        let counts = |member: &&Member<'a>| member.is_up && counts(member);
+        let has_majority = |ids: &Vec<u64>| {
+            2 * ids.iter().filter_map(|id| self.member(*id)).filter(counts).count() > ids.len()
+        };
+        match self.switching() {
+            Some(voters) => voters.iter().all(has_majority),
+            None => self.voters().filter(counts).count() >= self.quorum_size(),
+        }
+    }
+
+    /// Returns the old and the new voters, if the most recent log is between them.
+    #[must_use]
+    pub fn switching(&self) -> Option<&'a [Vec<u64>; 2]> {
+        let log_end = |it: &&Member<'a>| it.status.map(|status| (status.term, status.last_index));
+        self.members.iter().max_by_key(log_end)?.description.switching.as_ref()
+    }
+
+    /// Returns whether a member is running, but waits to rejoin after a takeover.
+    #[must_use]
+    pub fn is_superseded(&self, id: u64) -> bool {
+        self.member(id).is_some_and(|member| !member.is_up)
+            && self.members.iter().any(|it| it.description.superseded_members.contains(&id))
     }
 
     /// Returns the leader and its term.
@@ -253,7 +283,9 @@ impl<'a> Cluster<'a> {
         let may_have_quorum = self
             .statuses()
             .any(|it| it.leader.is_some() && matches!(it.role, Role::Leader | Role::Follower));
-        if self.has_quorum_of(Member::can_vote) {
+        if self.switching().is_some() {
+            Health::Switching
+        } else if self.has_quorum_of(Member::can_vote) {
             Health::NoLeader
         } else if may_have_quorum || self.voters().next().is_none() {
             Health::Unknown
@@ -303,7 +335,11 @@ impl<'a> Cluster<'a> {
     pub fn voters_to_spare(&self) -> Option<usize> {
         let healthy = self.voters().filter(|member| self.is_healthy(member.id)).count();
         match self.health() {
-            Health::Unknown | Health::NoQuorum | Health::NoLeader | Health::Stalled => None,
+            Health::Unknown
+            | Health::Switching
+            | Health::NoQuorum
+            | Health::NoLeader
+            | Health::Stalled => None,
             Health::Diverged | Health::Damaged | Health::Restoring | Health::Full | Health::Ok => {
                 Some(healthy.saturating_sub(self.quorum_size()))
             }
@@ -452,6 +488,17 @@ mod tests {
         };
         assert_eq!(full(&[3]).cluster().health(), Health::Full);
         assert_eq!(full(&[2, 3]).cluster().health(), Health::Stalled);
+    }
+
+    #[test]
+    fn unfinished_switch_is_named_only_while_it_stops_the_cluster() {
+        let mut reports = Reports::new();
+        reports.0.iter_mut().for_each(|it| it.1.switching = Some([vec![1, 2, 3], vec![4]]));
+        assert_eq!(reports.cluster().health(), Health::Ok);
+        reports.0.iter_mut().for_each(|it| (it.0.role, it.0.leader) = (Role::PreCandidate, None));
+        assert_eq!(reports.cluster().health(), Health::Switching);
+        (reports.0[0].0.last_index, reports.0[0].1.switching) = (INDEX + 1, None);
+        assert_eq!(reports.cluster().health(), Health::NoLeader, "a later log has finished it");
     }
 
     #[test]

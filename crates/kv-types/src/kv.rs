@@ -198,6 +198,13 @@ impl KeyRange {
         Self { start, end: None }
     }
 
+    /// Returns the keys that are in both ranges.
+    #[must_use]
+    pub fn intersection(&self, other: &Self) -> Self {
+        let end = self.end.iter().chain(&other.end).min().cloned();
+        Self { start: (&self.start).max(&other.start).clone(), end }
+    }
+
     /// Returns whether `key` is in the range.
     #[inline]
     #[must_use]
@@ -541,6 +548,12 @@ pub struct NodeDescription {
     pub denials: Vec<crate::Denial>,
     /// The protection of the listeners.
     pub protection: crate::Protection,
+    /// The members that have just told this node that a takeover has superseded them.
+    pub superseded_members: Vec<u64>,
+    /// The old and the new voters, while a change between them is unfinished.
+    pub switching: Option<[Vec<u64>; 2]>,
+    /// The setting `node.priority`.
+    pub priority: u8,
 }
 
 /// A member of the cluster.

@@ -4,9 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    Growing, Limit, LimitChange, LimitUse, Resource, TAKEOVER_VERSION, TTL_VERSION, TYPED_VERSION,
-};
+use crate::{Growing, Limit, LimitChange, LimitUse, Resource, TTL_VERSION, TYPED_VERSION};
 
 /// A request to any node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -37,6 +35,9 @@ pub enum ManageRequest {
     Takeover(crate::takeover::TakeoverRequest),
     /// Asks whether the client may read and write these keys. Unlike an attempt, it counts as no denial. Needs protocol version 13.
     MayUse(crate::KeyRange),
+    /// Asks for a number that changes with the users, passwords, roles and limits. Unlike their export, it is not audited. Needs
+    /// protocol version 13.
+    AccessDigest,
 }
 
 impl ManageRequest {
@@ -50,7 +51,8 @@ impl ManageRequest {
             | Self::Survey(_)
             | Self::Disconnect { .. } => TYPED_VERSION,
             Self::CreatedLeases { .. } => TTL_VERSION,
-            Self::Takeover(_) => TAKEOVER_VERSION,
+            Self::Takeover(request) => request.first_version(),
+            Self::AccessDigest => crate::ACCESS_DIGEST_VERSION,
             Self::MayUse(_) => crate::MAY_USE_VERSION,
         }
     }
@@ -75,6 +77,8 @@ pub enum ManageResponse {
     Takeover(crate::takeover::TakeoverResponse),
     /// Whether the client has the permissions.
     MayUse(bool),
+    /// The digest.
+    AccessDigest(u64),
 }
 
 /// What every member can be asked for.

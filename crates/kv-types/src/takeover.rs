@@ -3,10 +3,16 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Growing, Response};
+use crate::{AccessBackup, Growing, Limit, Response, SUPERSEDED_VERSION, TAKEOVER_VERSION};
 
 /// The terms that a takeover skips at least, for the elections that the lost nodes may hold unknown to the survivors.
 pub const TERM_MARGIN: u64 = 10_000;
+
+/// The state of a superseded node, as a phrase that follows "is".
+pub const SUPERSEDED: &str = "superseded by a takeover";
+/// What to do about it.
+pub const SUPERSEDED_ADVICE: &str = "keep it running with its data; on a node of the cluster, save the output of \
+                                     `kvctl members lost-writes`, and then run `kvctl members rejoin`";
 
 /// The argument of [`ManageRequest::Takeover`](crate::ManageRequest::Takeover).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -17,7 +23,7 @@ pub enum TakeoverRequest {
         #[serde(deserialize_with = "crate::decode_budget::counted")]
         voters: Vec<String>,
     },
-    /// Carries out a plan, if it still holds.
+    /// Carries out a plan, if it still holds. All leases stay renewable.
     Start {
         /// The survivor with the most recent data.
         source: u64,
@@ -31,6 +37,46 @@ pub enum TakeoverRequest {
     Read(u64, SupersededRead),
     /// Makes the superseded member with this id discard its data, and follow the cluster.
     Rejoin(u64),
+    /// Like [`Start`](Self::Start), but the existing leases can no longer be renewed.
+    StartEndingLeases {
+        /// The survivor with the most recent data.
+        source: u64,
+        /// The new voters, including `source`.
+        #[serde(deserialize_with = "crate::decode_budget::counted")]
+        voters: Vec<u64>,
+    },
+    /// Reads the users, roles and limits of the superseded member with this id.
+    ReadAccess(u64),
+}
+
+impl TakeoverRequest {
+    /// Returns the protocol version that introduced it.
+    #[must_use]
+    pub const fn first_version(&self) -> u16 {
+        match self {
+            Self::Plan { .. }
+            | Self::Start { .. }
+            | Self::ListSuperseded
+            | Self::Read(..)
+            | Self::Rejoin(_) => TAKEOVER_VERSION,
+            Self::StartEndingLeases { .. } | Self::ReadAccess(_) => SUPERSEDED_VERSION,
+        }
+    }
+
+    /// Returns whether it changes a node.
+    #[must_use]
+    pub const fn is_write(&self) -> bool {
+        matches!(self, Self::Start { .. } | Self::StartEndingLeases { .. } | Self::Rejoin(_))
+    }
+}
+
+/// What a takeover does to the existing leases.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Leases {
+    /// They cannot be renewed, and expire. That is how the holder of a lock learns that its key may be among the lost writes.
+    End,
+    /// They continue.
+    Keep,
 }
 
 /// A read of one page from a superseded node.
@@ -60,6 +106,8 @@ pub enum TakeoverResponse {
     Members(Vec<Growing<MemberReport>>),
     /// The result of a read.
     Page(Response),
+    /// The users, roles and limits, unless they are the same as the cluster's were at the takeover.
+    Access(Option<(AccessBackup, Vec<Limit>)>),
 }
 
 /// What a takeover would do.
@@ -71,6 +119,10 @@ pub struct TakeoverPlan {
     pub voters: Vec<u64>,
     /// All members.
     pub members: Vec<Growing<MemberReport>>,
+    /// The new voters that are promoted only once they are ready, each with the reason, as a predicate.
+    pub delayed: Vec<(u64, String)>,
+    /// Whether all survivors run a release that can end leases.
+    pub can_end_leases: bool,
 }
 
 /// A member, and its data.
@@ -82,6 +134,9 @@ pub struct MemberReport {
     pub name: String,
     /// Its data, or the reason why that is not available.
     pub data: Result<Growing<DataReport>, String>,
+    /// If it is superseded, whether the missing members are known to have no acknowledged write that all listed ones lack. Release
+    /// 0.7.0 does not say.
+    pub is_conclusive: Option<bool>,
 }
 
 /// How far the data of a node reaches.

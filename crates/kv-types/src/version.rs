@@ -27,6 +27,10 @@ pub const TAKEOVER_VERSION: u16 = 12;
 pub const FORWARDED_READS_VERSION: u16 = 13;
 /// The first version in which a client can ask for its permission on keys.
 pub const MAY_USE_VERSION: u16 = 13;
+/// The first version in which a takeover ends leases, and a superseded node is recognized as one and lists its users.
+pub const SUPERSEDED_VERSION: u16 = 13;
+/// The first version in which a backup can notice any change to users without exporting them.
+pub const ACCESS_DIGEST_VERSION: u16 = 13;
 /// The newest protocol version of nodes and `kv-client`.
 pub const CURRENT_VERSION: u16 = FORWARDED_READS_VERSION;
 

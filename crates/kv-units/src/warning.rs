@@ -46,8 +46,6 @@ pub enum Warning {
     IncompleteReport,
     /// A takeover cannot stop the missing nodes.
     UnfencedSite,
-    /// The writes of a superseded site are listed in part, or are about to be discarded.
-    LostWrites,
     /// An upgrade leaves large values in place.
     NearQuota,
     /// Keys go into a cluster without authentication, and may have been protected.
@@ -78,14 +76,8 @@ pub enum Warning {
     BackupClocks,
     /// The cluster holds no history for a backup.
     UnheldHistory,
-    /// A restore brings back users or certificates that were withdrawn later.
-    EarlierAccess,
-    /// A snapshot leaves out the users and roles.
-    OmittedUsers,
-    /// Users or authentication changed close to the point to restore.
+    /// Users or limits changed close to the point to restore.
     UncertainAccess,
-    /// `backup verify` finds a gap, and succeeds.
-    ToleratedGap,
     /// A node certificate names no address.
     CertificateWithoutAddress,
     /// A flag of etcd has no effect, or opens a listener.
@@ -144,7 +136,6 @@ mod tests {
             OpenPeerPort: "The operator has opened that port, with `insecure` or with etcd's flags.",
             IncompleteReport: "The rest is needed most while a node is down.",
             UnfencedSite: "They cannot be reached, which is why it is needed.",
-            LostWrites: "Compacted or unreachable writes cannot be listed, and discarding needs confirmation.",
             NearQuota: "Moving them could exceed the quota, and they stay readable.",
             OpenCluster: "The caller has passed --skip-users, or the snapshot does not say that they were.",
             AccessNotRestored: "The source lacks them, or the destination has its own or cannot hold them.",
@@ -160,10 +151,7 @@ mod tests {
             EarlierEncryption: "They were written that way, and only deleting the backup would change that.",
             BackupClocks: "The true times were never recorded, and revisions select exactly.",
             UnheldHistory: "Only an administrator can free a slot, and the backup is complete while it keeps up.",
-            EarlierAccess: "A restore returns the users of its point in time, and cannot keep a revocation that it cannot read.",
-            OmittedUsers: "The caller may not read them, and the snapshot records that they are missing.",
-            UncertainAccess: "They change without a revision and are polled, so the backup does not have the order.",
-            ToleratedGap: "The states on both sides of it can be restored, and it stays until it expires.",
+            UncertainAccess: "They change without a revision and are polled, so the backup does not have the order. Withdrawals are kept.",
             CertificateWithoutAddress: "Nodes and `kvctl` need none, and other clients refuse it.",
             EtcdFlag: "etcd does the same with those flags, and one that restricts access is applied or refused.",
             NotInEtcd: "Those users are locked out there, and limits guard no data. Revocations are an error.",

@@ -46,6 +46,8 @@ mod sockets;
 mod stalls;
 mod starting;
 mod switches;
+mod takeover_checks;
+mod takeover_removals;
 mod takeovers;
 mod tenants;
 mod watchers;

@@ -4,21 +4,22 @@ use std::{cell::Cell, time::Duration};
 
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use kv_client::{Client, ErrorKind, prefix};
-use kv_client_core::internals::Takeovers as _;
+use kv_client_core::internals::{Takeovers as _, witnesses};
 use kv_test_client::{FrontEnd, Op, Session};
 use kv_testbed::{Cluster, Links, Setup, client_addr, eventually, peer_addr, until};
+use kv_types::takeover::Leases;
 use tokio::time::{Instant, sleep};
 
 use crate::secured::Secured;
 use crate::switches::{FIRST, SECOND, run, voters};
 
-const MINUTE: Duration = Duration::from_secs(60);
+pub(crate) const MINUTE: Duration = Duration::from_secs(60);
 
-fn kill(cluster: &Cluster, ids: &[u64]) {
+pub(crate) fn kill(cluster: &Cluster, ids: &[u64]) {
     ids.iter().for_each(|id| cluster.kill(*id));
 }
 
-async fn restart(cluster: &Cluster, ids: &[u64]) {
+pub(crate) async fn restart(cluster: &Cluster, ids: &[u64]) {
     cluster.network().heal();
     futures::future::join_all(ids.iter().map(|id| cluster.restart(*id))).await;
 }
@@ -27,17 +28,17 @@ async fn try_take_over(kv: &Client, named: &[u64]) -> kv_client::Result<()> {
     let Some(plan) = kv.plan_takeover(named.iter().map(u64::to_string).collect()).await? else {
         return Ok(());
     };
-    kv.take_over(&plan).await.map(drop)
+    kv.take_over(&plan, Leases::End).await.map(drop)
 }
 
 /// Takes over through the node `via`, and returns its client.
-async fn take_over(cluster: &Cluster, via: u64, named: &[u64]) -> Client {
+pub(crate) async fn take_over(cluster: &Cluster, via: u64, named: &[u64]) -> Client {
     let kv = cluster.client_of(via).with_timeout(MINUTE);
     cluster.supervise(try_take_over(&kv, named)).await.unwrap();
     kv
 }
 
-async fn assert_refused(kv: &Client, named: &[u64], reason: &str) {
+pub(crate) async fn assert_refused(kv: &Client, named: &[u64], reason: &str) {
     let error = try_take_over(kv, named).await.unwrap_err();
     assert!(error.kind() == ErrorKind::Refused && error.to_string().contains(reason), "{error}");
 }
@@ -53,7 +54,7 @@ async fn readmit(cluster: &Cluster, kv: &Client, ids: &[u64]) -> Vec<String> {
                 Err(members)
             }
         });
-        let lost = kv.lost_writes(&members.await).map_ok(|it| match it.now {
+        let lost = kv.lost_writes(&witnesses(&members.await)).map_ok(|it| match it.now {
             Some(now) => format!("{}={}", it.key.escape_ascii(), now.value.escape_ascii()),
             None => format!("-{}", it.key.escape_ascii()),
         });
@@ -70,7 +71,7 @@ async fn readmit(cluster: &Cluster, kv: &Client, ids: &[u64]) -> Vec<String> {
 }
 
 /// Runs a takeover until node 4 has recorded it, and kills that node.
-async fn crash_source(cluster: &Cluster) {
+pub(crate) async fn crash_source(cluster: &Cluster) {
     let kv = cluster.client_of(5);
     tokio::select! {
         biased;
@@ -107,7 +108,8 @@ fn standbys_take_over_and_the_old_site_returns() {
         );
         let began = Instant::now();
         cluster.supervise(try_take_over(&secured.client("alice"), &[])).await.unwrap();
-        assert!(began.elapsed() < Duration::from_secs(8), "{:?}", began.elapsed());
+        // That includes three seconds in which the survivors hear from no leader.
+        assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
         assert!(kv.put("new", "").await.unwrap().revision > revision);
         assert_eq!(voters(&kv).await, SECOND);
         assert!(cluster.parts(4).consensus.role().term.0 > term.0 + 1_000);
@@ -177,7 +179,7 @@ fn plan_is_refused_once_the_voters_are_back() {
         kill(cluster, &FIRST);
         let plan = kv.plan_takeover(Vec::new()).await.unwrap().unwrap();
         restart(cluster, &FIRST).await;
-        assert_eq!(kv.take_over(&plan).await.unwrap_err().kind(), ErrorKind::Refused);
+        assert_eq!(kv.take_over(&plan, Leases::End).await.unwrap_err().kind(), ErrorKind::Refused);
         assert_eq!(voters(&kv).await, FIRST);
     });
 }
@@ -196,7 +198,7 @@ fn plan_is_refused_if_a_quorum_returns_during_its_last_check() {
         kill(cluster, &[2, 3]);
         let plan = kv.plan_takeover(Vec::new()).await.unwrap().unwrap();
         let (result, ()) =
-            tokio::join!(kv.take_over(&plan), return_during_survey(cluster, &[2, 3]));
+            tokio::join!(kv.take_over(&plan, Leases::End), return_during_survey(cluster, &[2, 3]));
         assert_eq!(result.unwrap_err().kind(), ErrorKind::Refused);
         assert_eq!(voters(&kv).await, FIRST);
     });
@@ -248,7 +250,8 @@ fn last_check_is_repeated_if_it_has_waited_for_a_frozen_node() {
         let named = vec!["4".to_owned(), "5".to_owned()];
         let (plan, began) = (kv.plan_takeover(named).await.unwrap().unwrap(), Instant::now());
         let freeze = sleep(Duration::from_millis(200)).map(|()| cluster.process(6).pause(None));
-        let (result, _pause) = tokio::join!(cluster.supervise(kv.take_over(&plan)), freeze);
+        let (result, _pause) =
+            tokio::join!(cluster.supervise(kv.take_over(&plan, Leases::End)), freeze);
         result.unwrap();
         // The first check waits 15 s for the reply and 1.5 s for a connection. The second takes 1.5 s.
         assert!((18..21).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
@@ -261,7 +264,11 @@ fn takeover_that_times_out_says_how_to_continue() {
         cluster.partition(&FIRST);
         let kv = cluster.client_of(4);
         let plan = kv.with_timeout(MINUTE).plan_takeover(Vec::new()).await.unwrap().unwrap();
-        let error = kv.with_timeout(Duration::from_secs(1)).take_over(&plan).await.unwrap_err();
+        let error = kv
+            .with_timeout(Duration::from_secs(1))
+            .take_over(&plan, Leases::End)
+            .await
+            .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::OutcomeUnknown);
         assert!(error.hint().contains("safe to retry"), "{error:?}");
     });
@@ -347,7 +354,7 @@ fn superseded_nodes_serve_nothing_even_after_a_restart_in_isolation() {
             assert!(error.to_string().contains("superseded by a takeover"), "{error}");
             assert!(!cluster.parts(id).consensus.is_leader());
             assert!(
-                cluster.log(id).contains("kept_data")
+                cluster.log(id).contains(r#"alarm="superseded""#)
                     && !cluster.log(id).contains("is getting it from the others")
             );
         }
@@ -548,151 +555,5 @@ fn drill_at_another_address_does_not_stop_the_cluster() {
         cluster.network().heal();
         cluster.supervise(sleep(MINUTE)).await;
         assert_eq!(voters(&cluster.client_of(1)).await, FIRST);
-    });
-}
-
-/// Stops all nodes, and lets node 6 take over on its own.
-async fn take_over_alone(cluster: &Cluster) {
-    kill(cluster, &cluster.ids());
-    restart(cluster, &[6]).await;
-    take_over(cluster, 6, &[]).await;
-}
-
-/// Has the leader log the removal of node 6, without learning whether that is committed.
-async fn log_removal(cluster: &Cluster, leader: u64) {
-    (1..=6).for_each(|id| cluster.network().cut(id, leader));
-    cluster.client_of(leader).cluster().remove(6).await.unwrap_err();
-    let members = cluster.parts(leader).cluster.current().membership().nodes().len();
-    assert_eq!(members, 5, "the removal is in force");
-}
-
-async fn assert_not_readable(kv: &Client, id: u64, reason: &str) {
-    let members = kv.superseded().await.unwrap();
-    let data = &members.iter().find(|it| it.id == id).unwrap().data;
-    assert!(data.as_ref().is_err_and(|it| it.contains(reason)), "{data:?}");
-}
-
-/// A node that has restarted cannot tell whether the end of its log is committed.
-#[test]
-fn removed_node_does_not_stop_a_voter_that_waits_for_a_quorum() {
-    run(async |cluster, _kv| {
-        let former = cluster.leader().await;
-        cluster.kill(6);
-        log_removal(cluster, former).await;
-        take_over_alone(cluster).await;
-        // A node calls back only the addresses of `node.peers`.
-        cluster.operate(|it| {
-            let entry = |id: u64| (id.to_string(), vec![format!("http://{}", peer_addr(id))]);
-            it.members.name = former.to_string();
-            it.members.peers = (1..=6).map(entry).collect();
-        });
-        restart(cluster, &[former]).await;
-        cluster.supervise(sleep(MINUTE)).await;
-        cluster.operate(|it| it.members = Default::default());
-        restart(cluster, &[former % 3 + 1]).await;
-        assert_eq!(cluster.supervise(voters(&cluster.client_of(former))).await, FIRST);
-    });
-}
-
-#[test]
-fn removed_node_does_not_stop_the_cluster_through_a_node_that_missed_the_removal() {
-    run(async |cluster, _kv| {
-        kill(cluster, &[5, 6]);
-        cluster.client_of(1).cluster().remove(6).await.unwrap();
-        cluster.converged().await;
-        take_over_alone(cluster).await;
-        restart(cluster, &[5]).await;
-        cluster.supervise(sleep(MINUTE)).await;
-        assert!(cluster.log(5).contains("superseded by a takeover"));
-        restart(cluster, &[1, 2, 3, 4]).await;
-        cluster.supervise(sleep(MINUTE)).await;
-        assert_eq!(voters(&cluster.client_of(1)).await, FIRST);
-        assert_not_readable(&cluster.client_of(1), 5, "a takeover that node 1 ignores").await;
-
-        // Nor does its news keep the others from a takeover of their own.
-        kill(cluster, &FIRST);
-        assert_eq!(voters(&take_over(cluster, 4, &[]).await).await, [4]);
-    });
-}
-
-#[test]
-fn removed_node_does_not_stop_the_cluster_with_a_second_takeover() {
-    run(async |cluster, _kv| {
-        kill(cluster, &[5, 6]);
-        cluster.client_of(1).cluster().remove(6).await.unwrap();
-        cluster.converged().await;
-        take_over_alone(cluster).await;
-        let members = cluster.client_of(6).cluster();
-        members.add_learner(peer_addr(7).to_string(), client_addr(7).to_string()).await.unwrap();
-        cluster.join(7).await;
-        cluster.supervise(eventually(async || members.promote(7).await)).await;
-        cluster.kill(6);
-        take_over(cluster, 7, &[]).await;
-        restart(cluster, &[6]).await;
-        cluster.supervise(sleep(MINUTE)).await;
-        restart(cluster, &[1, 2, 3, 4, 5]).await;
-        cluster.supervise(sleep(MINUTE)).await;
-        assert!(cluster.log(5).contains("superseded by a takeover"));
-        assert_eq!(voters(&cluster.client_of(1)).await, FIRST);
-    });
-}
-
-#[test]
-fn removed_node_does_not_stop_the_cluster_after_a_takeover_that_failed() {
-    run(async |cluster, _kv| {
-        kill(cluster, &[1, 2, 3, 6]);
-        crash_source(cluster).await;
-        restart(cluster, &FIRST).await;
-        cluster.client_of(1).cluster().remove(4).await.unwrap();
-        cluster.converged().await;
-        kill(cluster, &cluster.ids());
-        restart(cluster, &[4]).await;
-        take_over(cluster, 4, &[]).await;
-        restart(cluster, &[1, 2, 3, 5, 6]).await;
-        cluster.supervise(sleep(MINUTE)).await;
-        assert!(cluster.log(6).contains("superseded by a takeover"));
-        assert_eq!(voters(&cluster.client_of(1)).await, FIRST);
-    });
-}
-
-#[test]
-fn voter_that_has_logged_the_removal_of_the_last_survivor_is_reported() {
-    run(async |cluster, _kv| {
-        let former = cluster.leader().await;
-        cluster.partition(&[former]);
-        log_removal(cluster, former).await;
-        take_over_alone(cluster).await;
-        restart(cluster, &[former]).await;
-        cluster.supervise(sleep(MINUTE)).await;
-        assert_not_readable(&cluster.client_of(6), former, "removed all survivors").await;
-        cluster.client_of(former).put("key", "").await.unwrap_err();
-    });
-}
-
-#[test]
-fn survivor_follows_a_source_whose_removal_was_never_committed() {
-    run(async |cluster, _kv| {
-        let former = cluster.leader().await;
-        cluster.partition(&[former]);
-        log_removal(cluster, former).await;
-        cluster.client_of(6).put("key", "").await.unwrap();
-        cluster.client_of(6).get("key").await.unwrap();
-        kill(cluster, &Vec::from_iter((1..=5).filter(|id| *id != former)));
-        cluster.network().heal();
-        assert_eq!(voters(&take_over(cluster, 6, &[]).await).await, [former, 6]);
-    });
-}
-
-#[test]
-fn voter_that_has_removed_only_the_source_is_superseded() {
-    run(async |cluster, _kv| {
-        cluster.partition(&[5, 6]);
-        cluster.client_of(1).cluster().remove(5).await.unwrap();
-        let kv = take_over(cluster, 5, &[]).await;
-        assert!(cluster.log(5).contains("restarting: taking over"));
-        cluster.network().heal();
-        cluster.supervise(sleep(MINUTE)).await;
-        assert!((1..=4).all(|id| cluster.log(id).contains("superseded by a takeover")));
-        assert_eq!(voters(&kv).await, [5, 6]);
     });
 }

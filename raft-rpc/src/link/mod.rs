@@ -324,9 +324,11 @@ impl LinkTask {
                     reasons.sort();
                     let reason = reasons.join("; ");
                     if logged.as_ref() != Some(&reason) {
-                        // A peer that is starting or stopping is no cause for alarm.
+                        // A peer that is starting, stopping or superseded is no cause for alarm.
                         let mut refusals = errors.iter().filter_map(ConnectError::refusal);
-                        if refusals.any(|refusal| refusal != Refusal::Stopping) {
+                        if refusals
+                            .any(|it| ![Refusal::Stopping, Refusal::SUPERSEDED].contains(&it))
+                        {
                             tracing::error!(peer = self.peer.get(), address = %self.address, %reason, "peer refused the connection or has an unexpected identity; redialling");
                         } else {
                             tracing::info!(peer = self.peer.get(), address = %self.address, %reason, "peer cannot be reached; redialling");

@@ -48,6 +48,9 @@ pub(super) fn description() -> NodeDescription {
             own_role: Some("builds".into()),
         }],
         protection: kv_types::Protection { awaits_auth: true, ..Default::default() },
+        superseded_members: vec![5],
+        switching: Some([vec![1], vec![2]]),
+        priority: 3,
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kv_types::{
     AdminRequest, Inspection, NodeDescription, NodeStatus, OLDEST_VERSION, Request, Since as _,
-    health::is_redacted,
+    health::is_redacted, takeover::SUPERSEDED,
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -160,7 +160,8 @@ impl NodeReport {
 
     fn record(&mut self, contact: Contact, status: &NodeStatus, description: &NodeDescription) {
         self.contact = contact;
-        self.voter = Some(status.voter);
+        // A node that lags, or has missed a takeover, is wrong about its own vote.
+        self.voter.get_or_insert(status.voter);
         self.status = Ok(status.clone());
         self.release = Some(description.release.clone());
         self.levels = Some(description.levels.lowest..=description.levels.highest);
@@ -377,10 +378,10 @@ fn unavailable(client: &Client, reason: &str) -> Error {
 /// Lists the members by id, followed by the endpoints that match none.
 fn node_reports(survey: &Survey) -> Vec<NodeReport> {
     let mut nodes: BTreeMap<u64, NodeReport> = BTreeMap::new();
-    // The nodes with the highest applied index have the latest list of members. The others may list removed ones.
+    // The nodes that have applied the most in the latest term have the latest list of members. The others may list removed ones.
     let lists = || survey.statuses().filter(|status| !status.members.is_empty());
-    let latest = lists().map(|status| status.applied_index).max();
-    let current = lists().filter(|status| Some(status.applied_index) == latest);
+    let latest = lists().map(|status| (status.term, status.applied_index)).max();
+    let current = lists().filter(|status| Some((status.term, status.applied_index)) == latest);
     for member in current.flat_map(|status| &status.members) {
         let report = NodeReport {
             id: Some(member.id),
@@ -395,8 +396,11 @@ fn node_reports(survey: &Survey) -> Vec<NodeReport> {
     for (address, response) in &survey.direct {
         match response {
             Ok(NodeInfo { status, description, clock_ahead_ms }) => {
-                let new =
-                    || NodeReport { id: Some(status.id), ..NodeReport::unreachable(address, "") };
+                let new = || NodeReport {
+                    id: Some(status.id),
+                    voter: latest.map(|_list| false),
+                    ..NodeReport::unreachable(address, "")
+                };
                 let report = nodes.entry(status.id).or_insert_with(new);
                 // A node may respond twice: in full over its admin socket, and redacted at its client address.
                 if !report.is_reachable() || !is_redacted(status) {
@@ -428,7 +432,16 @@ fn node_reports(survey: &Survey) -> Vec<NodeReport> {
     for (id, node) in &mut nodes {
         node.name = names.get(id).cloned();
     }
-    nodes.into_values().chain(unmatched).collect()
+    let mut nodes = Vec::from_iter(nodes.into_values().chain(unmatched));
+    let (rules, refused) =
+        (rules(&nodes), |it: &NodeReport| survey.superseded.contains(&it.client_addr));
+    let is_superseded = |it: &NodeReport| {
+        !it.is_up() && refused(it) || it.id.is_some_and(|id| rules.is_superseded(id))
+    };
+    for at in Vec::from_iter((0..nodes.len()).filter(|at| is_superseded(&nodes[*at]))) {
+        (nodes[at].contact, nodes[at].status) = (Contact::Superseded, Err(SUPERSEDED.to_owned()));
+    }
+    nodes
 }
 
 /// Merges statuses as [`Cluster::status`] does, for the tests of their presentation. `None` is a node that did not respond.
@@ -437,7 +450,7 @@ pub fn from_statuses(nodes: impl Iterator<Item = (u64, Option<NodeStatus>)>) -> 
         let info = status.map(NodeInfo::without_description).ok_or_else(|| "refused".to_owned());
         (format!("h:333{id}"), info)
     };
-    merge(&Survey { direct: nodes.map(reply).collect(), relayed: Vec::new() })
+    merge(&Survey { direct: nodes.map(reply).collect(), ..Survey::default() })
 }
 
 /// Merges the responses of the nodes.
@@ -477,7 +490,7 @@ mod tests {
     use crate::fake_status::status;
 
     fn merge(direct: Vec<(String, Result<NodeInfo, String>)>) -> ClusterStatus {
-        super::merge(&Survey { direct, relayed: Vec::new() })
+        super::merge(&Survey { direct, ..Survey::default() })
     }
 
     fn reply(status: NodeStatus) -> (String, Result<NodeInfo, String>) {
@@ -513,6 +526,14 @@ mod tests {
         let lagging = reply(status(3, Role::Follower, 5, Some(1)));
         let merged = merge(vec![current(1, Role::Leader), current(2, Role::Follower), lagging]);
         assert_eq!((merged.nodes.len(), merged.voters_to_spare()), (3, Some(1)));
+    }
+
+    #[test]
+    fn voters_are_those_of_the_latest_term_whatever_a_node_claims() {
+        let mut leader = status(1, Role::Leader, 20_000, Some(1));
+        leader.members[3].voter = false;
+        let old = NodeStatus { applied_index: 1_000_000, ..status(4, Role::PreCandidate, 5, None) };
+        assert_eq!(merge(vec![reply(leader), reply(old)]).voters().count(), 3);
     }
 
     #[test]
@@ -552,7 +573,8 @@ mod tests {
     fn old_node_connections_count_unless_disputed() {
         let connected = |node| Relayed { node, via: 2, inspection: None };
         let direct = vec![reply(status(2, Role::Follower, 5, Some(1)))];
-        let mut survey = Survey { direct, relayed: [1, 3, 4].map(connected).into() };
+        let mut survey =
+            Survey { direct, relayed: [1, 3, 4].map(connected).into(), ..Survey::default() };
         let merged = super::merge(&survey);
         assert_eq!((merged.leader, merged.voters_to_spare()), (Some(1), Some(1)));
         let peers = vec![PeerStatus { id: 4, connected: false, changes: 2 }];

@@ -11,6 +11,8 @@ pub enum Contact {
     None,
     /// It is running, but not at its registered address. Its `status` has the explanation.
     Misaddressed,
+    /// It is running, but serves nobody until it rejoins after a takeover.
+    Superseded,
     /// It is connected to another node, but one of the two is too old to relay a status.
     Connected {
         /// That node.
@@ -35,7 +37,7 @@ impl NodeReport {
     /// Returns whether the node is known to be running and reachable.
     #[doc(hidden)]
     pub const fn is_up(&self) -> bool {
-        !matches!(self.contact, Contact::None | Contact::Misaddressed)
+        !matches!(self.contact, Contact::None | Contact::Misaddressed | Contact::Superseded)
     }
 
     #[doc(hidden)]

@@ -23,6 +23,20 @@ impl Client {
         }
     }
 
+    /// Returns a number that changes with the users, passwords, roles and limits, unless the nodes are too old for that.
+    #[doc(hidden)]
+    pub async fn access_digest(&self) -> Result<Option<u64>> {
+        if self.directory().too_old(kv_types::ACCESS_DIGEST_VERSION).is_some() {
+            return Ok(None);
+        }
+        match self.manage(ManageRequest::AccessDigest).await {
+            Ok(ManageResponse::AccessDigest(digest)) => Ok(Some(digest)),
+            Ok(_) => Err(unexpected()),
+            Err(error) if error.kind() == ErrorKind::Unsupported => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Returns the limits that the user may see, with their usage.
     #[doc(hidden)]
     pub async fn limit_usage(&self) -> Result<Vec<LimitUse>> {

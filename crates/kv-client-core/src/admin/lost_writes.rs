@@ -20,14 +20,19 @@ use crate::error::{ErrorKind, Result};
 
 type Items<'a, T> = BoxStream<'a, Result<T>>;
 
-/// Returns the changes that `members` have and the cluster lacks, oldest first.
-pub(super) fn list<'a>(kv: &'a Client, members: &[MemberReport]) -> Items<'a, Change> {
-    // The most recent log of a generation has every acknowledged write that the others have.
+/// Returns the superseded member with the most recent log of each generation, oldest first. It has every acknowledged write that
+/// the others have.
+#[must_use]
+pub fn witnesses(members: &[MemberReport]) -> Vec<(u64, DataReport)> {
     let mut nodes =
         Vec::from_iter(members.iter().filter_map(|it| Some((it.id, **it.data.as_ref().ok()?))));
     nodes.sort_by_key(|(_, data)| data.log_end);
-    let latest = BTreeMap::from_iter(nodes.into_iter().map(|it| (it.1.generation, it)));
-    stream::iter(latest.into_values())
+    BTreeMap::from_iter(nodes.into_iter().map(|it| (it.1.generation, it))).into_values().collect()
+}
+
+/// Returns the changes that `witnesses` have and the cluster lacks, oldest first.
+pub(super) fn list<'a>(kv: &'a Client, witnesses: &[(u64, DataReport)]) -> Items<'a, Change> {
+    stream::iter(witnesses.to_vec())
         .flat_map(move |(id, data)| Superseded { kv, id }.lost_writes(data))
         .boxed()
 }

@@ -7,7 +7,7 @@ pub(crate) mod cluster;
 pub(crate) mod health;
 pub(crate) mod join;
 pub(crate) mod limits;
-mod lost_writes;
+pub(crate) mod lost_writes;
 pub(crate) mod members;
 mod space;
 pub(crate) mod survey;

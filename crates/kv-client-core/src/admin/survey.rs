@@ -28,6 +28,8 @@ pub(crate) struct Survey {
     /// The address and the response of each endpoint, in order.
     pub(crate) direct: Vec<(String, Result<NodeInfo, String>)>,
     pub(crate) relayed: Vec<Relayed>,
+    /// The addresses at which a superseded node has refused the connection.
+    pub(crate) superseded: BTreeSet<String>,
 }
 
 /// The findings of node `via` about `node`.
@@ -78,6 +80,8 @@ impl Survey {
                 }
             }
             if enough(&survey) || direct.is_empty() && (relays.is_empty() || missing.is_empty()) {
+                let superseded = endpoints.iter().filter(|it| it.is_superseded());
+                survey.superseded = superseded.map(|it| it.address.clone()).collect();
                 return survey;
             }
             kv_runtime::select! {

@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use kv_types::{
     Check, Compare, CompareKeys, KeyRange, KeyValue, Nested, Projection, Relation, Response,
     Transaction, TransactionOperation, TransactionResult, WriteOperation,
@@ -157,6 +158,13 @@ impl Subject {
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation(TransactionOperation);
+
+/// Returns the key and the value of an operation that is a put.
+#[must_use]
+pub const fn as_put(operation: &Operation) -> Option<(&Bytes, &Bytes)> {
+    let TransactionOperation::Put { key, value, .. } = &operation.0 else { return None };
+    Some((key, value))
+}
 
 /// Stores a value.
 ///

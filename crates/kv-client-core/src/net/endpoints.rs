@@ -94,6 +94,10 @@ impl Endpoint {
         self.links.iter().any(Link::is_connected)
     }
 
+    pub(crate) fn is_superseded(&self) -> bool {
+        !self.is_connected() && self.links.iter().any(Link::is_superseded)
+    }
+
     fn is_broken(&self) -> bool {
         self.links.iter().all(Link::is_broken)
     }
@@ -287,6 +291,13 @@ impl Directory {
     /// Subscribes to the reason for the current outage.
     pub fn outage(&self) -> watch::Receiver<Option<String>> {
         self.outage.subscribe()
+    }
+
+    /// Returns whether the only nodes that respond have been superseded by a takeover.
+    pub fn is_superseded(&self) -> bool {
+        let endpoints = self.endpoints();
+        endpoints.iter().any(|it| it.is_superseded())
+            && !endpoints.iter().any(|it| it.is_connected())
     }
 
     pub(crate) fn endpoints(&self) -> Vec<Arc<Endpoint>> {

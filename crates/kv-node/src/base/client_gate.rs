@@ -1,12 +1,29 @@
 //! [`ClientGate`]: keeps clients off a node whose cluster may still have to import etcd's data, or that a takeover has superseded.
 
 use kv_config::operations::OperationsConfig;
-use kv_types::EtcdImport;
+use kv_types::{
+    EtcdImport, SUPERSEDED_VERSION,
+    takeover::{SUPERSEDED, SUPERSEDED_ADVICE},
+};
 use parking_lot::Mutex;
+use raft_rpc::{Hello, Refusal, Refused};
 use tokio::sync::watch;
 
-/// The state of a superseded node, as a phrase that follows "is".
-pub(crate) const SUPERSEDED: &str = "superseded by a takeover, and keeps its data until `kvctl members rejoin`; on a node of the cluster, `kvctl members lost-writes` lists what only it has";
+/// Describes a superseded node and what to do about it, as a phrase that follows "is".
+pub(crate) fn superseded() -> String {
+    format!("{SUPERSEDED}: {SUPERSEDED_ADVICE}")
+}
+
+/// Returns what a superseded node tells the sender of a handshake.
+#[must_use]
+pub fn superseded_refusal(theirs: &Hello) -> Refused {
+    match theirs.versions.highest {
+        SUPERSEDED_VERSION.. => {
+            Refused { refusal: Refusal::SUPERSEDED, advice: Some(SUPERSEDED_ADVICE.to_owned()) }
+        }
+        _ => Refused { refusal: Refusal::Stopping, advice: Some(format!("is {}", superseded())) },
+    }
+}
 
 /// Decides whether a node accepts clients. While it is closed, the node takes part in consensus, but is not ready.
 #[derive(Debug)]
@@ -19,10 +36,11 @@ pub struct ClientGate {
 
 impl ClientGate {
     pub(crate) fn new(settings: &OperationsConfig, is_superseded: bool) -> Self {
-        let closed =
-            is_superseded.then_some(SUPERSEDED).or(settings.holds_clients.then_some("starting"));
+        let closed = is_superseded
+            .then(superseded)
+            .or(settings.holds_clients.then(|| "starting".to_owned()));
         Self {
-            closed: watch::Sender::new(closed.map(str::to_owned)),
+            closed: watch::Sender::new(closed),
             is_superseded,
             import: Mutex::new(settings.etcd_import.clone()),
         }

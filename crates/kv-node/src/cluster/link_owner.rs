@@ -31,6 +31,7 @@ impl Owner {
         established.retain(|id, _| cluster.peer(*id).is_some());
         established.insert(peer, Instant::now());
         drop(established);
+        self.cluster.superseded.lock().remove(&peer);
         // Startup scripts for etcd wait for this line.
         if self.cluster.local.settings.load().policies().satisfies_etcd_scripts {
             tracing::info!(target: LOG_TARGET, peer = peer.get(), "established TCP streaming connection with remote peer");
@@ -103,6 +104,9 @@ impl LinkOwner for Owner {
             && self.cluster.telemetry.refusals.is_new(&peer.to_string(), "cluster id")
         {
             tracing::warn!(target: LOG_TARGET, peer = peer.get(), error = "cluster ID mismatch", "ignored streaming request; ID mismatch");
+        }
+        if refusal == Refusal::SUPERSEDED && is_member {
+            self.cluster.superseded.lock().insert(peer, Instant::now());
         }
         if let Refusal::Generation { expected, .. } = refusal
             && let Some(known) = cluster.peer(peer)

@@ -11,7 +11,7 @@ pub(crate) mod locator;
 pub mod peers;
 pub mod tls;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use kv_net::Connector;
 use kv_replica::{MEMBERS_MAX, main_address, peer_addresses, url_address};
@@ -30,6 +30,9 @@ use self::{
 };
 use crate::{base::local::LocalNode, handle::ConsensusHandle};
 
+/// The time after which a superseded member counts as down. A link that it refuses dials again within a second.
+const SUPERSEDED_LIFETIME: Duration = Duration::from_secs(3);
+
 /// The latest [`Cluster`], and this node's side of a handshake.
 #[derive(Debug)]
 pub struct ClusterHandle {
@@ -41,6 +44,8 @@ pub struct ClusterHandle {
     pub published: watch::Sender<bool>,
     /// The time of the last successful handshake of each outgoing link.
     established: Mutex<BTreeMap<NodeId, Instant>>,
+    /// The time at which each member has last refused a link as superseded, unless it has accepted one since.
+    superseded: Mutex<BTreeMap<NodeId, Instant>>,
     /// The transport to the peers, below TLS.
     pub(crate) locator: Arc<Locator>,
     /// [`LocalNode::destination`], until it has been registered.
@@ -65,6 +70,7 @@ impl ClusterHandle {
             current: watch::Sender::new(Arc::new(Cluster::unknown())),
             published: watch::Sender::new(false),
             established: Mutex::default(),
+            superseded: Mutex::default(),
             foreign: watch::Sender::default(),
         }
     }
@@ -83,6 +89,13 @@ impl ClusterHandle {
     pub fn connected_since(&self, peer: NodeId) -> Option<Instant> {
         let is_up = self.current().peer(peer)?.link.status().connected;
         self.established.lock().get(&peer).copied().filter(|_| is_up)
+    }
+
+    /// Returns the members that are running, but wait to rejoin after a takeover.
+    pub(crate) fn superseded_members(&self) -> Vec<u64> {
+        let mut superseded = self.superseded.lock();
+        superseded.retain(|_id, refused_at| refused_at.elapsed() < SUPERSEDED_LIFETIME);
+        superseded.keys().map(|id| id.get()).collect()
     }
 
     /// Returns the address that this node was restarted with, until the membership has it.

@@ -225,8 +225,12 @@ impl ConsensusDriver {
         let waiter = Waiter::Internal;
         let membership = self.peers.cluster().membership();
         let change = self.storage_ids.due(now, membership);
-        let change =
-            change.or_else(|| self.promotions.due(now, membership, || self.consensus.peers()));
+        // A quorum that depends on a full disk refuses writes.
+        let with_space = || {
+            let peers = self.consensus.peers().into_iter();
+            peers.filter(|peer| !self.consensus.is_peer_full(peer.id)).collect()
+        };
+        let change = change.or_else(|| self.promotions.due(now, membership, with_space));
         if let Some(change) = change {
             self.consensus
                 .input(now, ReplicaInput::ChangeMembership { plan: change.into(), waiter });

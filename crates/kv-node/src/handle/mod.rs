@@ -65,6 +65,8 @@ pub struct ConsensusHandle {
     clock: Clock,
     leader_term: AtomicU64,
     leads_since: AtomicU64,
+    /// The time at which this node has started, or last forgotten a leader.
+    leaderless_since: AtomicU64,
     last_step: AtomicU64,
     is_recovered: AtomicBool,
     durable_commit: AtomicU64,
@@ -115,6 +117,7 @@ impl ConsensusHandle {
             clock,
             leader_term: AtomicU64::new(0),
             leads_since: AtomicU64::new(0),
+            leaderless_since: AtomicU64::new(clock.now().0),
             last_step: AtomicU64::new(0),
             durable_commit: AtomicU64::new(0),
             is_recovered: AtomicBool::new(is_recovered),
@@ -140,8 +143,17 @@ impl ConsensusHandle {
         }
         if change.leader.is_some() {
             self.record_leader_term(change.term);
+        } else if before.leader.is_some() {
+            self.leaderless_since.store(self.clock.now().0, Ordering::Relaxed);
         }
         self.leadership.send_replace(change);
+    }
+
+    /// Returns for how long this node has known no leader.
+    pub(crate) fn leaderless_for(&self) -> Duration {
+        let is_leaderless = self.role().leader.is_none();
+        let since = Micros(self.leaderless_since.load(Ordering::Relaxed));
+        if is_leaderless { self.clock.now().since(since) } else { Duration::ZERO }
     }
 
     /// Records a term in which a leader was elected.

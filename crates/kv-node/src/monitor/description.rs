@@ -11,6 +11,7 @@ use kv_types::{
     NodeStatus, RESTORE_MARKER, Response, SelfReport, TlsReport,
     reported_settings::{AUTH_REQUIRED, FIRST_LEVEL, INSECURE, TLS_REQUIRED},
 };
+use raft_core::Voters;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -54,6 +55,14 @@ pub async fn describe(monitor: &Monitor) -> NodeDescription {
         tls: describe_tls(monitor),
         denials: monitor.auth.denials(),
         protection: monitor.protection(),
+        superseded_members: monitor.cluster.superseded_members(),
+        switching: match members.voters() {
+            Voters::Joint { old, new } => {
+                Some([old, new].map(|ids| ids.iter().map(|id| id.get()).collect()))
+            }
+            Voters::Uniform(_) => None,
+        },
+        priority: monitor.local.settings.load().priority,
     }
 }
 
@@ -130,6 +139,8 @@ impl Redact for NodeDescription {
             is_misaddressed: self.is_misaddressed,
             member_names: self.member_names,
             stuck_members: self.stuck_members,
+            superseded_members: self.superseded_members,
+            switching: self.switching,
             // A backup records it, and a connection would show it anyway.
             protection: self.protection,
             ..Self::default()

@@ -25,7 +25,6 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{Instant, MissedTickBehavior, sleep_until, timeout};
 
 use crate::{
-    base::client_gate::SUPERSEDED,
     handle::work::Replica,
     monitor::{Monitor, incidents::Incidents, remedies::Remedies, timeline::Timeline},
     platform::{Process, file_system_magic},
@@ -139,12 +138,11 @@ impl Sampler {
             }
             let mut sample = self.measure(&mut last).await;
             sample.kept_data.clone_from(&incidents.alarm);
-            if self.monitor.local.client_gate.is_superseded() {
+            if sample.is_superseded {
                 // Its isolation is intended, and the advice on lost data would be wrong.
                 (sample.has_leader, sample.is_quarantined, sample.peers_down) =
                     (true, false, Vec::new());
-                (sample.address_problem, sample.kept_data) =
-                    (None, Some(format!("this node is {SUPERSEDED}")));
+                (sample.address_problem, sample.is_switching) = (None, false);
             }
             let holds = Holds {
                 backups: &self.monitor.state.backups().list,
@@ -309,7 +307,9 @@ impl Sampler {
         let cluster = self.monitor.cluster.current();
         let members = cluster.membership().nodes();
         let peers = cluster.peers().iter().filter(|peer| members.contains_key(&peer.id));
-        let down = peers.filter(|peer| !peer.link.status().connected);
+        let superseded = self.monitor.cluster.superseded_members();
+        let down =
+            peers.filter(|it| !it.link.status().connected && !superseded.contains(&it.id.get()));
         let needs_tls = self.monitor.auth.live.now().requires_tls();
         Sample {
             // A single system call, which does not block on the disk.
@@ -340,6 +340,8 @@ impl Sampler {
                 .then(|| self.monitor.local.jobs.problem())
                 .flatten(),
             kept_data: None,
+            is_superseded: self.monitor.local.client_gate.is_superseded(),
+            is_switching: cluster.membership().is_joint(),
         }
     }
 }

@@ -100,8 +100,9 @@ impl Monitor {
             Kind::DiskLow => replica.space.is_none(),
             Kind::QuotaLow => nears_quota,
             // These are problems of the peers.
-            Kind::NoQuorum | Kind::PeerDown => false,
+            Kind::NoQuorum | Kind::PeerDown | Kind::Switching => false,
             Kind::Memory
+            | Kind::Superseded
             | Kind::Files
             | Kind::Clock
             | Kind::Certificate

@@ -5,12 +5,14 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use kv_replica::takeover::{Fork, Standing, Transition, choose_source, find_electable};
+use kv_replica::takeover::{
+    Fork, Standing, Transition, choose_source, delayed_voters, find_electable,
+};
 use kv_types::{
     Growing,
-    takeover::{TakeoverPlan, TakeoverResponse},
+    takeover::{Leases, TakeoverPlan, TakeoverResponse},
 };
-use raft_core::{NodeId, Voters};
+use raft_core::NodeId;
 use tokio::time::Instant;
 
 use super::{
@@ -21,6 +23,8 @@ use crate::base::read_request::ReadRequest;
 
 /// The time for which a source may restart. A second run would otherwise count it as lost, and choose another.
 const PLEDGE_TIME: Duration = Duration::from_secs(30);
+/// The time for which a survivor must have known no leader. On a lossy link, it forgets a living one between two messages.
+const SILENCE_MIN: Duration = Duration::from_secs(3);
 
 impl Takeovers {
     /// Returns what a takeover by the `named` members would do.
@@ -34,8 +38,13 @@ impl Takeovers {
         if voters.is_empty() {
             voters.extend(survivors.iter().map(|it| it.id));
         }
+        let source = choose_source(&survivors).map_err(Obstacle::Permanent)?;
+        let delayed = delayed_voters(source, &survivors, &voters);
+        let delayed = delayed.map(|(id, reason)| (id.get(), reason)).collect();
         Ok(TakeoverResponse::Plan(Growing(TakeoverPlan {
-            source: choose_source(&survivors).map_err(Obstacle::Permanent)?.id.get(),
+            source: source.id.get(),
+            delayed,
+            can_end_leases: survivors.iter().all(|it| it.can_end_leases),
             voters: voters.into_iter().map(NodeId::get).collect(),
             members: survey
                 .into_iter()
@@ -45,15 +54,26 @@ impl Takeovers {
     }
 
     /// Passes a confirmed plan to its source.
-    pub(super) async fn start(&self, source: u64, voters: Vec<u64>) -> Result<(), Obstacle> {
+    pub(super) async fn start(
+        &self,
+        source: u64,
+        voters: Vec<u64>,
+        leases: Leases,
+    ) -> Result<TakeoverResponse, Obstacle> {
         if source == self.local.node() {
-            return self.found(&voters).await;
+            self.found(&voters, leases).await?;
+        } else {
+            let query = match leases {
+                Leases::End => Query::FoundEndingLeases(voters),
+                Leases::Keep => Query::Found(voters),
+            };
+            self.ask::<()>(source, &query).await.map_err(|it| it.at(source))?;
         }
-        self.ask(source, &Query::Found(voters)).await.map_err(|it| it.at(source))
+        Ok(TakeoverResponse::Done)
     }
 
     /// Starts a generation from the log of this node.
-    pub(super) async fn found(&self, voters: &[u64]) -> Result<(), Obstacle> {
+    pub(super) async fn found(&self, voters: &[u64], leases: Leases) -> Result<(), Obstacle> {
         let voters =
             voters.iter().copied().filter_map(NodeId::new).chain([self.local.id]).collect();
         let began = Instant::now();
@@ -77,11 +97,8 @@ impl Takeovers {
                 PLEDGE_TIME.as_secs()
             )));
         }
-        self.leave(Transition::Found(
-            Fork::new(source, &survivors, kv_runtime::unix_time()),
-            voters,
-        ))
-        .await
+        let fork = Fork::new(source, &survivors, &voters, leases, kv_runtime::unix_time());
+        self.leave(Transition::Found(fork, voters)).await
     }
 
     /// Has all members probe the network. Returns `None` if `voters` have already taken over.
@@ -95,10 +112,8 @@ impl Takeovers {
         {
             Ok(survey) => survey,
             Err(obstacle) => {
-                let is_done = generation > 0
-                    && self.reaches_leader().await
-                    && *self.cluster.current().membership().voters()
-                        == Voters::Uniform(voters.clone());
+                let is_done =
+                    generation > 0 && self.reaches_leader().await && self.has_voters(voters);
                 return if is_done { Ok(None) } else { Err(obstacle) };
             }
         };
@@ -111,7 +126,17 @@ impl Takeovers {
         Ok(Some(survey))
     }
 
-    /// Returns the standing of this node, unless it can reach a leader or a quorum, or supports another source.
+    /// Returns whether exactly these members vote, or will once they are ready.
+    fn has_voters(&self, voters: &BTreeSet<NodeId>) -> bool {
+        let cluster = self.cluster.current();
+        let members = cluster.membership();
+        let is_marked = |id| members.attributes().get(id).is_some_and(|it| it.promote_when_ready);
+        let designated =
+            members.nodes().keys().filter(|id| members.is_voter(**id) || is_marked(*id));
+        !members.is_joint() && designated.eq(voters)
+    }
+
+    /// Returns the standing of this node, unless it hears from a leader, can reach a quorum, or supports another source.
     pub(super) async fn probe(&self, pledge_to: Option<NodeId>) -> Result<Standing, Obstacle> {
         let (id, (reaches_leader, survey)) =
             (self.local.id, tokio::join!(self.reaches_leader(), self.standings()));
@@ -133,6 +158,13 @@ impl Takeovers {
             return Err(Obstacle::Transient(format!(
                 "node {id} can reach a quorum, which could elect node {candidate}"
             )));
+        }
+        // Over a full or one-way link, a leader answers no query in time, but its entries still arrive.
+        if self.cluster.consensus.leaderless_for() < SILENCE_MIN {
+            return Err(Obstacle::Transient(match self.cluster.consensus.role().leader {
+                Some(leader) => format!("node {leader} still leads, and replicates to node {id}"),
+                None => format!("node {id} cannot tell yet that its leader is gone"),
+            }));
         }
         self.pledge(pledge_to, &survey)?;
         self.standing(&self.local.takeovers.lineage).await

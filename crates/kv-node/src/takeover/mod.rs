@@ -26,7 +26,7 @@ use kv_runtime::spawn_blocking;
 use kv_state::StateReader;
 use kv_types::{
     Fault, Growing, Outcome,
-    takeover::{DataReport, MemberReport, TakeoverRequest, TakeoverResponse},
+    takeover::{DataReport, Leases, MemberReport, SUPERSEDED, TakeoverRequest, TakeoverResponse},
 };
 use parking_lot::Mutex;
 use raft_core::NodeId;
@@ -35,7 +35,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::superseded::Isolated;
 use crate::{
-    base::{client_gate::SUPERSEDED, events::EventKind, local::LocalNode},
+    base::{events::EventKind, local::LocalNode},
     cluster::ClusterHandle,
     dispatch::dispatcher::Dispatcher,
     parts::NodeParts,
@@ -94,8 +94,12 @@ impl Takeovers {
         let result = match request {
             TakeoverRequest::Plan { voters } => self.plan(&voters).await,
             TakeoverRequest::Start { source, voters } => {
-                self.start(source, voters).await.map(|()| TakeoverResponse::Done)
+                self.start(source, voters, Leases::Keep).await
             }
+            TakeoverRequest::StartEndingLeases { source, voters } => {
+                self.start(source, voters, Leases::End).await
+            }
+            TakeoverRequest::ReadAccess(node) => self.read_access_from(node).await,
             TakeoverRequest::ListSuperseded => {
                 self.list_superseded().await.map(TakeoverResponse::Members)
             }
@@ -154,6 +158,7 @@ impl Takeovers {
             id: id.get(),
             name: name.unwrap_or_default(),
             data: data.map(Growing),
+            is_conclusive: None,
         })
     }
 }

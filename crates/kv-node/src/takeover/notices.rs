@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{LOG_TARGET, Takeovers};
 use crate::{
-    base::client_gate::SUPERSEDED,
+    base::client_gate::{superseded, superseded_refusal},
     discovery::{QUERY_TIMEOUT, Query, Reply, message},
 };
 
@@ -54,7 +54,7 @@ impl Takeovers {
         let (record, found) = (&self.local.takeovers, theirs.generation);
         Err(match record.successor() {
             Some(successor) if !successor.includes(found) || found == successor.generation() => {
-                Refused { refusal: Refusal::Stopping, advice: Some(format!("is {SUPERSEDED}")) }
+                superseded_refusal(theirs)
             }
             // A superseded node passes the news on to those that cannot reach the new generation.
             successor => Refused {
@@ -70,7 +70,7 @@ impl Takeovers {
     /// Asks the peers that show another generation for their notice, until one calls for a transition.
     pub(crate) async fn follow_notices(self: Arc<Self>) {
         if self.local.client_gate.is_superseded() {
-            return tracing::warn!(target: LOG_TARGET, "this node is {SUPERSEDED}");
+            return tracing::warn!(target: LOG_TARGET, "this node is {}", superseded());
         }
         let mut foreign = self.cluster.foreign.subscribe();
         while foreign.wait_for(|it| !it.is_empty()).await.is_ok() {

@@ -7,7 +7,10 @@ use futures::future::join_all;
 use kv_net::{Io, first_success};
 use kv_replica::takeover::{Lineage, Standing};
 use kv_runtime::spawn_blocking;
-use kv_types::{AdminResponse, Response, TAKEOVER_VERSION, takeover::SupersededRead};
+use kv_types::{
+    AdminResponse, Response, SUPERSEDED_VERSION, TAKEOVER_VERSION,
+    takeover::{Leases, SupersededRead},
+};
 use raft_core::NodeId;
 use raft_rpc::{HandshakeError, Hello, Purpose, Refusal, Refused, handshake};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -42,6 +45,23 @@ pub(super) enum Query {
     Read(SupersededRead),
     /// Makes a superseded node enter this lineage.
     Rejoin(Lineage),
+    /// Like `Found`, but the existing leases can no longer be renewed.
+    FoundEndingLeases(Vec<u64>),
+    /// Returns the users and limits of a superseded node, unless this lineage has started with the same.
+    Access(Lineage),
+}
+
+impl Query {
+    const fn first_version(&self) -> u16 {
+        match self {
+            Self::Standing(_)
+            | Self::Probe { .. }
+            | Self::Found(_)
+            | Self::Read(_)
+            | Self::Rejoin(_) => TAKEOVER_VERSION,
+            Self::FoundEndingLeases(_) | Self::Access(_) => SUPERSEDED_VERSION,
+        }
+    }
 }
 
 /// The failure of a query.
@@ -79,7 +99,13 @@ impl Takeovers {
         match serde_json::from_slice(body)? {
             Query::Standing(peer) => message::send(io, &self.standing(&peer).await).await,
             Query::Probe { pledge_to } => message::send(io, &self.probe(pledge_to).await).await,
-            Query::Found(voters) => message::send(io, &self.found(&voters).await).await,
+            Query::Found(voters) => {
+                message::send(io, &self.found(&voters, Leases::Keep).await).await
+            }
+            Query::FoundEndingLeases(voters) => {
+                message::send(io, &self.found(&voters, Leases::End).await).await
+            }
+            Query::Access(lineage) => message::send(io, &self.lost_access(&lineage).await).await,
             Query::Rejoin(lineage) => message::send(io, &self.rejoin(lineage).await).await,
             Query::Read(read) => {
                 let page = postcard::to_vec(&self.read(read).await).map_err(io::Error::other)?;
@@ -170,7 +196,7 @@ impl Takeovers {
     }
 
     pub(super) async fn exchange(&self, node: u64, query: &Query) -> Result<Vec<u8>, Failure> {
-        let mut io = self.reach(node).await?;
+        let mut io = self.reach(node, query).await?;
         let exchange = async {
             message::send(&mut io, query).await?;
             message::receive_bytes(&mut io, REPLY_BYTES_MAX).await
@@ -179,13 +205,13 @@ impl Takeovers {
             timeout(REPLY_TIMEOUT, exchange).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
         if reply.is_err() {
             // A node that has crashed meanwhile is as missing as one that was down from the start.
-            self.reach(node).await?;
+            self.reach(node, query).await?;
         }
         reply.map_err(|error| Failure::no_reply(node, error))
     }
 
-    /// Connects to a member at any of its addresses.
-    async fn reach(&self, node: u64) -> Result<Io, Failure> {
+    /// Connects to a member at any of its addresses, if it understands `query`.
+    async fn reach(&self, node: u64, query: &Query) -> Result<Io, Failure> {
         let refused =
             |reason| Failure::Obstacle(Obstacle::Permanent(format!("node {node} {reason}")));
         let peer = NodeId::new(node).and_then(|id| self.cluster.current().peer(id).cloned());
@@ -195,9 +221,9 @@ impl Takeovers {
         let connected = timeout(CONNECT_TIMEOUT, first_success(attempts)).await;
         let connected = connected.unwrap_or_else(|_elapsed| Err(vec!["timed out".to_owned()]));
         let (io, theirs) = connected.map_err(|reasons| Failure::Unreachable(reasons.join(", ")))?;
-        if theirs.versions.highest < TAKEOVER_VERSION {
+        if theirs.versions.highest < query.first_version() {
             return Err(refused(format!(
-                "runs release {}, which knows no takeover: upgrade or stop it",
+                "runs release {}, which is too old for this step: upgrade or stop it",
                 theirs.release
             )));
         }

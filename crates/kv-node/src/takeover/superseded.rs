@@ -9,9 +9,9 @@ use kv_replica::takeover::{Lineage, Standing, Transition};
 use kv_runtime::spawn_blocking;
 use kv_state::{Reads, StateReader};
 use kv_types::{
-    Consistency, Fault, Growing, KeyRange, Outcome, Projection, RangeRequest, Response,
-    WatchRequest,
-    takeover::{MemberReport, SupersededRead},
+    AccessBackup, Consistency, Fault, Growing, KeyRange, Limit, Outcome, Projection, RangeRequest,
+    Response, WatchRequest,
+    takeover::{MemberReport, SupersededRead, TakeoverResponse},
 };
 
 use super::{
@@ -66,9 +66,19 @@ impl Takeovers {
             let data =
                 Err("it was a voter of the old site, but is not a member of this cluster"
                     .to_owned());
-            Growing(MemberReport { id: id.get(), name: String::new(), data })
+            Growing(MemberReport { id: id.get(), name: String::new(), data, is_conclusive: None })
         });
+        let is_missing = |standing: &Result<Standing, _>| match standing {
+            Ok(it) => it.data.generation != generation && !(it.is_superseded() && it.is_intact),
+            Err(_) => true,
+        };
+        let missing = survey.iter().filter(|(_, it)| is_missing(it)).map(|(id, _)| *id).collect();
+        let is_conclusive =
+            lineage.is_witnessed(&Vec::from_iter(survey.values().flatten()), &missing);
         let mut members = Vec::from_iter(survey.into_iter().filter_map(describe).chain(strangers));
+        members
+            .iter_mut()
+            .for_each(|it| it.0.is_conclusive = Some(is_conclusive && it.data.is_ok()));
         members.sort_by_key(|it| it.id);
         Ok(members)
     }
@@ -90,6 +100,29 @@ impl Takeovers {
         spawn_blocking(move || read_page(&state, read))
             .await
             .unwrap_or(Err(Fault::ShuttingDown { node }))
+    }
+
+    pub(super) async fn read_access_from(&self, node: u64) -> Result<TakeoverResponse, Obstacle> {
+        let query = Query::Access(self.local.takeovers.lineage.clone());
+        self.ask(node, &query).await.map(TakeoverResponse::Access).map_err(|it| it.at(node))
+    }
+
+    /// Returns the users and limits of this node, unless `cluster` has started with the same.
+    pub(super) async fn lost_access(
+        &self,
+        cluster: &Lineage,
+    ) -> Result<Option<(AccessBackup, Vec<Limit>)>, Obstacle> {
+        let (node, state) = (self.local.node(), self.state.clone());
+        if !self.local.client_gate.is_superseded() {
+            return Err(Obstacle::Permanent(format!("node {node} is not superseded")));
+        }
+        let shared = cluster.access_digest_after(&self.local.takeovers.lineage);
+        let read = move || {
+            let has_changed = Some(state.access_digest()?) != shared;
+            has_changed.then(|| state.users_and_limits()).transpose()
+        };
+        let read = spawn_blocking(read).await.unwrap_or(Err(Fault::ShuttingDown { node }));
+        read.map_err(|fault| Obstacle::Permanent(fault.to_string()))
     }
 
     /// Makes `node` rejoin.

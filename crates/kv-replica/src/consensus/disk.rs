@@ -115,6 +115,12 @@ impl<W> Consensus<W> {
         able.iter().max_by_key(|peer| peer.matched).map(|peer| peer.id).filter(|_| has_quorum)
     }
 
+    /// Returns whether a member has reported a full disk to this leader.
+    #[must_use]
+    pub fn is_peer_full(&self, id: NodeId) -> bool {
+        self.disk.full_peers.get(&id).is_some_and(|(expires_at, _report)| self.now < *expires_at)
+    }
+
     /// Returns the report of a voter whose disk is full.
     fn report_of(&self, id: NodeId) -> Option<DiskReport> {
         let (expires_at, report) = self.disk.full_peers.get(&id)?;

@@ -10,13 +10,16 @@
 //!
 //! While the lease [`LEASE_HOLD`] exists, the leader renews the others itself. When it ends, each gets its full TTL.
 //!
+//! While the lease [`LEASE_FENCE`] exists, those whose bound is not from a later time are not renewed. They still expire as
+//! after any election, so the holder of a lock learns of its loss before another client can inherit it.
+//!
 //! Invariants
 //! 1. A renewal counts from its arrival, and the lease does not expire while the response is pending.
 //! 2. A response promises only time that every possible successor will honour ([`Lease::safe_bound_ms`]).
 //! 3. An expiry is logged only if the id still belongs to the same lease at the end of the log.
 //! 4. A renewal fails if any node may have applied the end of its lease before it arrived, and only if that end is
 //!    committed. The end of an implicit lease with its last key counts only once the leader has applied it, since nothing
-//!    depends on that lease any more.
+//!    depends on that lease any more. The fence is the only other reason for a failure.
 //!
 //! None of them depends on the progress of the state machine: the [`Backlog`] covers what it has not applied.
 
@@ -31,7 +34,7 @@ use kv_state::{
     lease::{bound_from, grant_index},
     level::Level,
 };
-use kv_types::{LEASE_HOLD, LeaseStatus};
+use kv_types::{LEASE_FENCE, LEASE_HOLD, LeaseStatus};
 use raft_core::{LogIndex, Micros};
 
 use crate::consensus::{
@@ -94,6 +97,15 @@ impl Lease {
         }
     }
 
+    /// Returns the cluster time of the grant, or of the last applied extension.
+    fn extended_ms(&self) -> Option<u64> {
+        Some(self.bound_ms?.saturating_sub(bound_from(0, millis(self.ttl))))
+    }
+
+    fn is_behind(&self, fence_ms: Option<u64>) -> bool {
+        self.extended_ms().zip(fence_ms).is_some_and(|(own_ms, fence_ms)| own_ms <= fence_ms)
+    }
+
     /// Returns the bound at the end of the log.
     fn logged_bound_ms(&self, id: u64, backlog: &Backlog) -> Option<u64> {
         backlog.changes(id).fold(self.bound_ms, |bound_ms, change| {
@@ -138,7 +150,12 @@ pub(crate) struct LeaseKeeper {
 
 impl LeaseKeeper {
     pub(crate) fn count(&self) -> usize {
-        self.leases.len()
+        self.leases.len() - usize::from(self.leases.contains_key(&LEASE_FENCE))
+    }
+
+    /// Returns the cluster time of the fence, if there is one.
+    fn fence_ms(&self) -> Option<u64> {
+        self.leases.get(&LEASE_FENCE)?.extended_ms()
     }
 
     /// Returns whether any lease depends on cluster time.
@@ -232,13 +249,18 @@ impl LeaseKeeper {
 
     /// Restarts the TTL of leases, and schedules an extension for those within two TTLs of their bound.
     pub(crate) fn renew(&mut self, view: &LeaderView<'_>, ids: &[u64]) {
+        // An extension would take a lease past a fence that is not applied yet.
+        let (fence_ms, may_extend) =
+            (self.fence_ms(), view.backlog.is_complete() && !view.backlog.grants(LEASE_FENCE));
         for id in ids {
-            let Some(lease) = self.leases.get_mut(id) else { continue };
+            let Some(lease) = self.leases.get_mut(id).filter(|it| !it.is_behind(fence_ms)) else {
+                continue;
+            };
             lease.renewed_at = Some(view.now);
             let is_near = lease.logged_bound_ms(*id, view.backlog).is_none_or(|bound_ms| {
                 view.leadership.when(bound_ms) < view.now.after(2 * lease.ttl)
             });
-            if is_near && view.level >= Level::TWO {
+            if is_near && may_extend && view.level >= Level::TWO {
                 self.to_extend.insert(*id);
                 self.extend_at.get_or_insert(view.now.after(EXTEND_AFTER));
             }
@@ -253,7 +275,7 @@ impl LeaseKeeper {
         (arrived_at, index): (Micros, LogIndex),
     ) -> Promise {
         let backlog = view.backlog;
-        if !self.is_settled(view.commit) || !backlog.is_complete() {
+        if !self.is_settled(view.commit) || !backlog.is_complete() || backlog.grants(LEASE_FENCE) {
             return Promise::NotYet;
         }
         let Some(lease) = self.leases.get(&id) else {
@@ -262,6 +284,9 @@ impl LeaseKeeper {
         };
         if backlog.may_replace(id) {
             return Promise::Undecided;
+        }
+        if lease.is_behind(self.fence_ms()) {
+            return Promise::Ttl(0);
         }
         if let Some(at) = backlog.expiry(id) {
             // A successor may lack an uncommitted expiry, and would renew the lease.
@@ -288,7 +313,7 @@ impl LeaseKeeper {
                 false => millis(lease.expires_at(view.leadership).since(view.now)),
             },
         };
-        self.leases.range(ids).map(status).collect()
+        self.leases.range(ids).filter(|(id, _)| **id != LEASE_FENCE).map(status).collect()
     }
 
     /// Returns when to call [`Self::take_expired`] and [`Self::take_extended`].
@@ -400,6 +425,27 @@ mod tests {
             promise(LeaderView { commit: APPLIED.next(), ..at(14, &logged) }),
             Promise::Ttl(0)
         );
+    }
+
+    #[test]
+    fn only_leases_from_before_the_fence_are_not_renewed() {
+        let (mut keeper, empty) = (leader(bound_from(9_000, 2_000)), Backlog::default());
+        let operation =
+            kv_types::WriteOperation::GrantLeaseAs { lease: LEASE_FENCE, ttl_ms: 9_000 };
+        let logged =
+            backlog_of(&command::encode(&kv_types::WriteRequest { tag: None, operation }), 9_000);
+        assert_eq!(keeper.promise(&at(10, &logged), 1, (second(10), APPLIED)), Promise::NotYet);
+        for (lease, granted_ms) in [(LEASE_FENCE, 9_000), (2, 9_001)] {
+            keeper.learn(second(10), LeaseNews::Granted { lease, ttl_ms: 9_000 });
+            keeper
+                .learn(second(10), LeaseNews::Bounds(vec![(lease, bound_from(granted_ms, 9_000))]));
+        }
+        keeper.renew(&at(11, &empty), &[1, 2, LEASE_FENCE]);
+        let promised = [1, 2].map(|id| keeper.promise(&at(11, &empty), id, (second(11), APPLIED)));
+        assert_eq!(promised, [Promise::Ttl(0), Promise::Ttl(9_000)]);
+        assert_eq!((keeper.count(), keeper.list(&at(11, &empty), 0..=u64::MAX).len()), (2, 2));
+        assert_eq!(keeper.take_expired(&at(11, &empty), APPLIED), [0; 0]);
+        assert_eq!(keeper.take_expired(&at(12, &empty), APPLIED), [1]);
     }
 
     #[test]

@@ -11,6 +11,7 @@
 //!    that reached this node. Writes that did not reach it are lost.
 //! 3. The new cluster has a new id, so that it rejects nodes of the old one. It never reuses a node id.
 //! 4. From feature level 5 on, it starts an incarnation, so that it does not reuse the revisions of the writes that are lost.
+//!    Those may have taken or released locks, so the existing leases cannot be renewed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,17 +21,19 @@ use std::{
     time::Duration,
 };
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use kv_state::{
     Author, SUPERUSER, command,
     identity::{IDENTITY_FILE, Identity, IdentityError},
     jobs::{ApplyDone, ApplyJob},
     level::Level,
-    limits::Limits,
+    limits::{LONG_TTL_MS_MAX, Limits},
 };
 use kv_types::{
-    BackupChange, Incarnation, IncarnationId, IncarnationOrigin,
+    BackupChange, Incarnation, IncarnationId, IncarnationOrigin, LEASE_FENCE, WriteOperation,
+    WriteRequest,
     revision_clock::{SKEW_MAX_MS, first_revision},
+    takeover::Leases,
 };
 use lsm_store::{Executor, vfs::Vfs};
 use raft_core::{
@@ -55,6 +58,9 @@ const STAGING: &str = ".incomplete";
 
 /// This machine's clock is trusted if it is at most a week after the end of the log.
 const OUTAGE_MAX_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
+
+/// The time by which the fence outlasts the longest lease, which allows for an expiry that has to be logged again.
+const FENCE_MARGIN_MS: u64 = 60_000;
 
 /// The number of bytes of entries copied per batch.
 const CHUNK_BYTES: usize = 4 << 20;
@@ -437,24 +443,26 @@ fn copy_log(
     Ok(())
 }
 
-/// Appends the committed entry that starts the incarnation to a log that was just opened.
+/// Appends the committed entries that start the incarnation to a log that was just opened.
 fn begin_incarnation(new: &mut Parts<()>, random: u64, now: Duration) -> Result<(), RecoverError> {
-    let last = new.report.last;
-    let pos = LogPos { index: last.index.next(), ..last };
-    let append = Arc::from([Entry { pos, body: incarnation_entry(new, random, now)? }]);
-    let (seq, commit_hint) = (PersistSeq(1), pos.index);
+    let append = incarnation_entries(new, new.report.last, Leases::End, random, now)?;
+    let (seq, commit_hint) =
+        (PersistSeq(1), LogIndex(new.report.last.index.0 + append.len() as u64));
+    let append = append.into();
     write(
         new,
         LogJob::Write(WriteOp { seq, ballot: None, truncate_from: None, append, commit_hint }),
     )
 }
 
-/// Returns the entry that starts an incarnation after the state that `new` has applied.
-pub(crate) fn incarnation_entry(
+/// Returns the entries that start an incarnation after the state that `new` has applied. They follow `after`, in its term.
+pub(crate) fn incarnation_entries(
     new: &Parts<()>,
+    after: LogPos,
+    leases: Leases,
     random: u64,
     now: Duration,
-) -> Result<Body, RecoverError> {
+) -> Result<Vec<Entry>, RecoverError> {
     let (applied, parent) = (new.applier.applied(), new.applier.reader().backups().incarnation);
     let reached = applied.revision.max(parent.map_or(0, |it| it.base));
     let incarnation = Incarnation {
@@ -467,11 +475,33 @@ pub(crate) fn incarnation_entry(
     let logged_ms = new.applier.reader().applied_unix_ms();
     let revision = revision_after(applied.revision, logged_ms, now, random);
     let begin = command::change_backups(&BackupChange::Begin { incarnation, revision });
-    let begin = command::sign(&begin, Author { user: SUPERUSER, epoch: 0 });
-    command::validate(begin.clone()).map_err(copy_failed)?;
-    let mut body = BytesMut::new();
-    command::stamp_into(applied.cluster_time_ms, &begin, &mut body);
-    Ok(Body::Command(body.freeze()))
+    let fence = if leases == Leases::End { fence(new) } else { Vec::new() };
+    // A millisecond separates the fence from all later leases.
+    let fence = fence.into_iter().map(|command| (applied.cluster_time_ms, command));
+    let commands = fence.chain([(applied.cluster_time_ms + 1, begin)]);
+    let entry = |((stamp_ms, command), index): ((u64, Bytes), u64)| {
+        let command = command::sign(&command, Author { user: SUPERUSER, epoch: 0 });
+        command::validate(command.clone()).map_err(copy_failed)?;
+        let mut body = BytesMut::new();
+        command::stamp_into(stamp_ms, &command, &mut body);
+        Ok(Entry {
+            pos: LogPos { index: LogIndex(index), ..after },
+            body: Body::Command(body.freeze()),
+        })
+    };
+    commands.zip(after.index.0 + 1..).map(entry).collect()
+}
+
+/// Returns the commands that replace the [`LEASE_FENCE`] with one that outlasts all other leases, if there are any.
+fn fence(new: &Parts<()>) -> Vec<Bytes> {
+    let others = new.applier.leases().into_iter().filter(|(lease, _ttl_ms)| *lease != LEASE_FENCE);
+    let Some(longest_ms) = others.map(|(_lease, ttl_ms)| ttl_ms).max() else { return Vec::new() };
+    let ttl_ms = (longest_ms + FENCE_MARGIN_MS).min(LONG_TTL_MS_MAX);
+    let operations = [
+        WriteOperation::RevokeLease { lease: LEASE_FENCE },
+        WriteOperation::GrantLeaseAs { lease: LEASE_FENCE, ttl_ms },
+    ];
+    operations.map(|operation| command::encode(&WriteRequest { tag: None, operation })).into()
 }
 
 /// Returns the first revision of a cluster whose log ends with `revision`, at the time `logged_ms` of its leader.

@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     lineage::{Fork, Lineage, Notice},
-    standing::{Standing, choose_source, find_electable},
+    standing::{Standing, choose_source, delayed_voters, find_electable},
     transition::resume,
 };
 use crate::startup::unassigned::TAKEOVER_FILE;

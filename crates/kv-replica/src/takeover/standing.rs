@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::{Fork, Lineage, Notice, Record, Transition};
 use crate::{Consensus, membership::voter_sets};
 
+/// The most entries that a survivor may lack if it is to vote at once. Nothing is committed until a majority has fetched them.
+const LAG_MAX: u64 = 64;
+
 /// What a takeover needs to know about a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Standing {
@@ -39,6 +42,12 @@ pub struct Standing {
     pub voter_disks: Vec<(NodeId, Option<u128>)>,
     /// In quarantine, the position that a candidate's log must reach.
     lost_end: Option<LogPos>,
+    /// The index after which it has the log.
+    #[serde(default)]
+    log_start: LogIndex,
+    /// Whether it would honour the [`LEASE_FENCE`](kv_types::LEASE_FENCE) as a leader.
+    #[serde(default)]
+    pub can_end_leases: bool,
 }
 
 impl Standing {
@@ -95,7 +104,21 @@ impl Standing {
                 Quarantine::Until(index) => LogPos { term: core.ballot.term, index },
                 Quarantine::After(term) => LogPos { term, index: LogIndex(u64::MAX) },
             }),
+            log_start: core.base.index,
+            can_end_leases: true,
         }
+    }
+
+    /// Returns whether each of its sets of voters lacks a majority without `nodes`.
+    pub(super) fn needs_one_of(&self, nodes: &[&Self]) -> bool {
+        let is_among = |(id, disk): &&(NodeId, Option<u128>)| {
+            nodes.iter().any(|it| it.id == *id && disk.is_none_or(|disk| disk == it.storage_id))
+        };
+        let is_blocked = |set: &BTreeSet<NodeId>| {
+            let voters = self.voter_disks.iter().filter(|(id, _disk)| set.contains(id));
+            2 * voters.filter(is_among).count() >= set.len()
+        };
+        !self.voters.is_empty() && self.voters.iter().all(is_blocked)
     }
 
     pub(super) const fn last(&self) -> LogPos {
@@ -183,5 +206,24 @@ pub fn choose_source<'a>(survivors: &[&'a Standing]) -> Result<&'a Standing, Str
             "node {} has the most recent data, but {unfitness}: stop it to do without that data, or see `kv-server recover --help`",
             source.id
         ))
+    })
+}
+
+/// Returns those of `voters` that a quorum could not rely on right after a takeover, each with the reason, as a predicate.
+pub fn delayed_voters<'a>(
+    source: &'a Standing,
+    survivors: &'a [&'a Standing],
+    voters: &'a BTreeSet<NodeId>,
+) -> impl Iterator<Item = (NodeId, String)> {
+    let others = survivors.iter().filter(|it| it.id != source.id && voters.contains(&it.id));
+    others.filter_map(|node| {
+        let lacks = source.last().index.0.saturating_sub(node.last().index.0);
+        let reason = match node.unfitness() {
+            Some(unfitness) => unfitness.to_owned(),
+            None if node.last().index < source.log_start => "needs a snapshot".to_owned(),
+            None if lacks > LAG_MAX => format!("lacks {lacks} entries"),
+            None => return None,
+        };
+        Some((node.id, reason))
     })
 }

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, io, path::Path, sync::Arc, time::Duration};
 
 use kv_state::identity::{Identity, IdentityFile, set_generation};
+use kv_types::takeover::Leases;
 use lsm_store::{Executor, vfs::Vfs};
 use raft_core::{
     Attributes, Ballot, Body, Entry, LogPos, Membership, MembershipError, Micros, NodeId,
@@ -18,7 +19,7 @@ use crate::{
     startup::{
         open::{Engine, OpenError, OpenOptions, Parts, lock_directory, log_options, open_as},
         rebuild::failed,
-        recover::incarnation_entry,
+        recover::incarnation_entries,
         unassigned::{EVENTS_FILE, TAKEOVER_FILE, remove_node_data},
     },
 };
@@ -84,10 +85,11 @@ impl StoppedNode<'_> {
             let begun = parts.state_reader.backups().incarnation;
             return Ok(Some(Fork {
                 revision: begun.map_or(fork.revision, |it| it.parent_revision),
+                access_digest: parts.state_reader.access_digest().ok(),
                 ..fork.clone()
             }));
         }
-        let membership = with_voters(&parts.consensus.status().membership, voters);
+        let membership = with_voters(&parts.consensus.status().membership, voters, &fork.delayed);
         let Some(membership) = membership.ok().filter(|_| parts.report.last == fork.last) else {
             return Ok(None);
         };
@@ -101,17 +103,17 @@ impl StoppedNode<'_> {
                 "its last writes need data that is damaged: see `kv-server recover --help`",
             ));
         }
-        let incarnation =
-            incarnation_entry(&parts, self.seed, now).map_err(|error| self.failed(error))?;
-        // The terms differ, so that a quarantine can last until the second entry.
-        let first = LogPos { term: previous(fork.term), index: fork.last.index.next() };
-        let second = LogPos { term: fork.term, index: first.index.next() };
-        let entries = [
-            Entry { pos: first, body: incarnation },
-            Entry { pos: second, body: Body::Config(Arc::new(membership)) },
-        ];
+        // The terms differ, so that a quarantine can last until the last entry.
+        let after = LogPos { term: previous(fork.term), ..fork.last };
+        let leases = if fork.ends_leases { Leases::End } else { Leases::Keep };
+        let mut entries = incarnation_entries(&parts, after, leases, self.seed, now)
+            .map_err(|error| self.failed(error))?;
+        let index = entries.last().map_or(after, |it| it.pos).index.next();
+        let body = Body::Config(Arc::new(membership));
+        entries.push(Entry { pos: LogPos { term: fork.term, index }, body });
+        let access_digest = parts.state_reader.access_digest().ok();
         self.commit(parts, None, &entries)?;
-        Ok(Some(Fork { revision: applied.revision, ..fork.clone() }))
+        Ok(Some(Fork { revision: applied.revision, access_digest, ..fork.clone() }))
     }
 
     /// Starts the quarantine. Returns `false` if the log has outgrown the source's.
@@ -219,19 +221,24 @@ fn quarantine(lineage: &Lineage) -> Quarantine {
     Quarantine::After(previous(lineage.term()))
 }
 
-/// Returns the membership in which all members but `voters` are standbys.
-fn with_voters(old: &Membership, voters: &BTreeSet<NodeId>) -> Result<Membership, MembershipError> {
+/// Returns the membership in which all members but `voters` are standbys. The `delayed` ones are promoted when they are ready.
+fn with_voters(
+    old: &Membership,
+    voters: &BTreeSet<NodeId>,
+    delayed: &BTreeSet<NodeId>,
+) -> Result<Membership, MembershipError> {
+    let voters = voters - delayed;
     let standbys = old.nodes().keys().filter(|id| !voters.contains(id)).copied().collect();
     let new = Membership::from_parts(
-        Voters::Uniform(voters.clone()),
+        Voters::Uniform(voters),
         standbys,
         BTreeSet::new(),
         old.nodes().clone(),
         old.highest_id(),
     )?;
-    Ok(new.with_attributes(
-        old.attributes()
-            .iter()
-            .map(|(id, it)| (*id, Attributes { promote_when_ready: false, ..it.clone() })),
-    ))
+    let attributes = |id: &NodeId| {
+        let old = old.attributes().get(id).cloned().unwrap_or_default();
+        (*id, Attributes { promote_when_ready: delayed.contains(id), ..old })
+    };
+    Ok(new.with_attributes(old.nodes().keys().map(attributes)))
 }

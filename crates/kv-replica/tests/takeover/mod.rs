@@ -53,10 +53,10 @@ fn every_transition_survives_a_power_loss_at_any_write() {
         );
         cluster.crash(source, CrashPolicy::LOSE_UNSYNCED);
 
-        let found = Transition::Found(
-            Fork::new(&standing, &[&standing], NOW),
-            [source, survivor].map(node_id).into(),
-        );
+        let voters = [source, survivor].map(node_id).into();
+        let fork =
+            Fork::new(&standing, &[&standing], &voters, kv_types::takeover::Leases::End, NOW);
+        let found = Transition::Found(fork, voters);
         let (lineage, mut is_interrupted) = undergo(&mut cluster, source, found, crash);
         is_interrupted |=
             undergo(&mut cluster, lost, Transition::Superseded(lineage.clone()), crash).1;

@@ -269,6 +269,12 @@ impl Applier {
         std::mem::take(&mut self.lease_events)
     }
 
+    /// Returns the id and the TTL in milliseconds of every lease.
+    #[must_use]
+    pub fn leases(&self) -> Vec<(u64, u64)> {
+        self.leases.ttls_ms()
+    }
+
     /// Sets the capacity of the cache of recent watch events.
     pub const fn set_event_cache_bytes(&mut self, bytes: usize) {
         self.event_cache.capacity = bytes;

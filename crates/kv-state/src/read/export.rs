@@ -74,6 +74,8 @@ impl StateReader {
             leases.load_row(iter.key(), iter.value()).map_err(|error| self.storage(&error))?;
             is_valid = iter.next().map_err(failed)?;
         }
+        // In another cluster, it would fence the leases that happen to be granted before it.
+        leases.end(kv_types::LEASE_FENCE);
         Ok(leases.ttls_ms())
     }
 }

@@ -1,8 +1,9 @@
 //! Reads the limits, and the sizes that they depend on.
 
 use bytes::Bytes;
-use kv_types::{Baseline, Fault, KeyRange, Limit, LimitChange};
+use kv_types::{AccessBackup, Baseline, Fault, KeyRange, Limit, LimitChange};
 use lsm_store::{FillCache, IterOptions, View};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     apply_error::ApplyError,
@@ -11,6 +12,7 @@ use crate::{
     model::{
         limits::{LimitTable, Usage},
         partitions::DATA,
+        row::encode_struct,
     },
     read::reader::StateReader,
     txn::compare::{self, Scanned},
@@ -29,6 +31,23 @@ impl StateReader {
     #[doc(hidden)]
     pub fn limits(&self) -> Result<Vec<(Limit, Option<u64>)>, Fault> {
         Ok(LimitTable::load(&self.newest().0).map_err(|error| self.storage(&error))?.list())
+    }
+
+    /// Returns the users, roles and limits. May block on the disk.
+    ///
+    /// # Errors
+    /// `Storage`.
+    pub fn users_and_limits(&self) -> Result<(AccessBackup, Vec<Limit>), Fault> {
+        let limits = self.limits()?.into_iter().map(|(limit, _usage)| limit);
+        Ok((self.access().applied().backup(), limits.collect()))
+    }
+
+    /// Returns a hash of the [users and limits](Self::users_and_limits).
+    ///
+    /// # Errors
+    /// `Storage`.
+    pub fn access_digest(&self) -> Result<u64, Fault> {
+        Ok(xxh3_64(&encode_struct(&self.users_and_limits()?)))
     }
 
     /// Counts prefixes whose usage is incomplete, and returns the command that completes it. Returns `None` if there are none, or

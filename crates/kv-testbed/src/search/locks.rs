@@ -20,7 +20,7 @@ const NAME: &str = "lock";
 const HOLD_MAX: Duration = Duration::from_millis(400);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-const LOCK: Method = ("v3lockpb.Lock/Lock", "/v3/lock/lock");
+pub(super) const LOCK: Method = ("v3lockpb.Lock/Lock", "/v3/lock/lock");
 
 /// It must cover the turns of both clients, which take six commits. Over full links, each takes up to two seconds.
 const fn ttl(world: &World<'_>) -> Duration {

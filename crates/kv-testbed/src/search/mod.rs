@@ -15,6 +15,7 @@
 //! | a call that is dropped or not polled holds up no other, and an awaited watch has started | `careless` |
 //! | a switch happens completely or not at all, and like a preferred leader fails no request | `sites` |
 //! | after a takeover, every acknowledged write is present or listed as lost, and all nodes end up in one cluster | `takeover` |
+//! | once the old site is fenced and a TTL has passed, no lock has two holders, and none is blocked | `holders` |
 //! | an unused token expires | `tokens` |
 //! | no request fails without a fault, and no election occurs without an event | `world` |
 //! | each node serves again, all converge, and leases, memory, connections, tasks and the usage of limits return to their starting values | `accounts` |
@@ -24,6 +25,7 @@ mod careless;
 mod counter;
 mod etcd;
 mod faults;
+mod holders;
 mod leases;
 mod ledger;
 mod listings;

@@ -8,12 +8,18 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, future::join_all};
-use kv_client_core::{Client, WatchEvent, internals::Takeovers as _, prefix};
+use kv_client_core::{
+    Client, WatchEvent,
+    internals::{Takeovers as _, witnesses},
+    prefix,
+};
 use kv_runtime::select;
+use kv_types::takeover::Leases;
 use tokio::time::{sleep, timeout};
 
 use super::{
     faults::{announce, crash},
+    holders::Holders,
     plan::Disturbance,
     sites,
     world::{World, random, up_to},
@@ -30,9 +36,10 @@ pub(super) async fn run(world: &World<'_>) {
     let (cluster, all) = (world.cluster, world.cluster.ids());
     let (acknowledged, watched) = (&RefCell::default(), &RefCell::default());
     let clients = Vec::from_iter(all.iter().map(|id| world.root_of(&[*id])));
+    let holders = &Holders::prepare(world).await;
     let scenario = async {
         select! {
-            () = outage(world, &all) => {}
+            () = outage(world, &all, holders) => {}
             _ = join_all(clients.iter().zip(&all).map(|(kv, id)| write(kv, *id, acknowledged))) => {}
         }
         let lost = cluster.supervise(readmit(world)).await;
@@ -41,6 +48,7 @@ pub(super) async fn run(world: &World<'_>) {
         for kv in &clients {
             eventually(async || kv.put(PREFIX, "").await).await;
         }
+        holders.check().await;
         let revision = cluster.converged().await;
         let items =
             world.root().range(prefix(PREFIX)).stream().map_ok(|it| (it.key, it.mod_revision));
@@ -56,13 +64,14 @@ pub(super) async fn run(world: &World<'_>) {
     select! {
         () = scenario => {}
         () = watch(world.root(), watched) => {}
+        () = holders.renew() => {}
     }
     for id in all {
         assert!(!cluster.log(id).contains("outdated copy"), "node {id} was taken for an image");
     }
 }
 
-async fn outage(world: &World<'_>, all: &[u64]) {
+async fn outage(world: &World<'_>, all: &[u64], holders: &Holders<'_>) {
     let cluster = world.cluster;
     let members = world.root().cluster().members().await.expect("the faults are over").members;
     let voters = Vec::from_iter(members.iter().filter(|it| it.voter).map(|it| it.id));
@@ -72,18 +81,25 @@ async fn outage(world: &World<'_>, all: &[u64]) {
         .expect("it never ends");
     let survivors = Vec::from_iter(all.iter().copied().filter(|id| !lost.contains(id)));
     let has_faults = world.plan.disturbance == Disturbance::Faults;
+    // The first survivor stays fit, since a takeover is refused if the most recent data is on an unfit node alone.
+    let unfit =
+        if has_faults && random().chance(500) { random().subset(&survivors) } else { Vec::new() };
+    let unfit =
+        Vec::from_iter(unfit.into_iter().filter(|id| *id != survivors[0] && !voters.contains(id)));
+    impair(world, &unfit, &lost).await;
     sleep(up_to(SECOND)).await;
-    if has_faults && world.plan.has_sites && random().chance(500) {
+    if unfit.is_empty() && has_faults && world.plan.has_sites && random().chance(500) {
         // The survivors may be left with different memberships.
         drop(timeout(up_to(SECOND / 5), sites::switch(world)).await);
     }
-    for survivor in &survivors {
+    for survivor in survivors.iter().rev() {
         for id in &lost {
             cluster.network().cut(*id, *survivor);
         }
         sleep(up_to(SECOND / 5)).await;
     }
     cluster.partition(&lost);
+    holders.change_locks(*random().pick(&lost)).await;
     sleep(up_to(SECOND)).await;
     // The others have not been fenced, and may go on serving.
     let fenced = random().subset(&lost);
@@ -110,9 +126,36 @@ async fn outage(world: &World<'_>, all: &[u64]) {
             survivors.iter().map(|id| cluster.log(*id).matches("restarting: taking over").count());
         assert_eq!(generations.sum::<usize>(), 1, "concurrent runs yield one cluster");
     }
+    for disk in unfit.iter().map(|id| cluster.disk(*id)) {
+        disk.files.set_capacity(None);
+        disk.set_sync_time(Duration::ZERO);
+    }
     cluster.network().heal();
     join_all(fenced.iter().map(|id| cluster.restart(*id))).await;
     cluster.supervise(sleep(up_to(2 * SECOND))).await;
+}
+
+/// Makes each of the standbys `unfit` lag, fills its disk, or slows that down.
+async fn impair(world: &World<'_>, unfit: &[u64], lost: &[u64]) {
+    let cluster = world.cluster;
+    for id in unfit {
+        let disk = cluster.disk(*id);
+        match random().below(3) {
+            0 => disk.files.set_capacity(Some(disk.files.used() + (8 << 20))),
+            1 => disk.set_sync_time(up_to(SECOND / 5)),
+            _ => cluster.ids().into_iter().for_each(|other| cluster.network().cut(other, *id)),
+        }
+        world.count("unfit survivors");
+    }
+    let kv = world.root_of(lost).with_timeout(SECOND);
+    for _ in 0..if unfit.is_empty() { 0 } else { random().below(100) } {
+        drop(kv.put(PREFIX, "").await);
+    }
+    // An unfit node must not be the only survivor with the last of them.
+    sleep(SECOND).await;
+    for id in unfit {
+        lost.iter().for_each(|other| cluster.network().cut(*other, *id));
+    }
 }
 
 /// Repeats the command until the survivors have a leader.
@@ -123,7 +166,10 @@ async fn take_over(world: &World<'_>, survivors: &[u64]) {
         let named = random().subset(survivors).iter().map(u64::to_string).collect();
         let attempt = async {
             let Some(plan) = kv.plan_takeover(named).await? else { return Ok(()) };
-            kv.take_over(&plan).await.map(|_| announce(world, "takeovers", plan.source))
+            kv.check_fenced(&plan).await?;
+            kv.take_over(&plan, Leases::End)
+                .await
+                .map(|_| announce(world, "takeovers", plan.source))
         };
         if let Err(error) = attempt.await {
             tracing::info!("a takeover has failed: {error}");
@@ -140,7 +186,7 @@ async fn readmit(world: &World<'_>) -> BTreeSet<(Bytes, u64)> {
     })
     .await;
     let lost = kv
-        .lost_writes(&members)
+        .lost_writes(&witnesses(&members))
         .inspect(|_| world.count("lost writes"))
         .map_ok(|it| (it.key, it.revision));
     let lost = lost.try_collect().await.expect("the faults are over");

@@ -7,12 +7,12 @@ use std::{sync::Arc, time::Duration};
 
 use futures::FutureExt as _;
 use hyper::{Request, Response};
-use kv_net::{IncomingBody, Io};
+use kv_net::{IncomingBody, Io, Port};
 use tokio::time::sleep;
 
 use crate::server::{
     http::{
-        self, Body,
+        self, Body, HttpResponse, Trust,
         handover::{EarlyConnection, HttpConnection, LateHandler},
     },
     listen::{accept::PortState, accept_http::Permit, lobby::Lobby, socket::Remote},
@@ -97,9 +97,28 @@ impl Lobby {
         if etcd_gateway::Gateway::handles(&request) {
             return self.hold_call(request, &remote, &activity, handler).await;
         }
-        let response = http::while_starting(&request, activity);
+        let response = match self.superseded_metrics(&request, &remote).await {
+            Some(response) => response,
+            None => http::while_starting(&request, activity),
+        };
         #[cfg(feature = "etcd")]
         let response = response.map(Body::new);
         response
+    }
+
+    /// Serves the metrics of a superseded node, which may wait for days, and whose alarm says why.
+    async fn superseded_metrics(
+        &self,
+        request: &Request<IncomingBody>,
+        remote: &Remote,
+    ) -> Option<HttpResponse> {
+        let node = self.node.get().filter(|it| it.service.view().client_gate().is_superseded())?;
+        let is_admitted =
+            node.trust(remote, Port::Client) == Trust::Sufficient && !node.awaits_auth(remote);
+        if !is_admitted || !http::is_metrics(request) {
+            return None;
+        }
+        let conn = node.service.connect(Arc::clone(&remote.address), remote.transport.clone());
+        Some(node.http.handle_probe(request, &conn).await)
     }
 }

@@ -94,6 +94,10 @@ impl Link {
         self.shared.is_exposed.load(Ordering::Acquire)
     }
 
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.shared.is_superseded.load(Ordering::Acquire)
+    }
+
     pub(crate) fn is_broken(&self) -> bool {
         matches!(self.shared.state.load(Ordering::Acquire), BROKEN | INCOMPATIBLE)
     }

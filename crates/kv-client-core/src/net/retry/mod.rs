@@ -38,7 +38,6 @@ mod verdict;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_types::takeover::TakeoverRequest;
 use kv_types::{
     AdminRequest, BackupRequest, Fault, ManageRequest, ManageResponse, OLDEST_VERSION, Request,
     Resource, Response, TTL_VERSION, WriteOperation, WriteRequest, ttl::Ttls,
@@ -250,13 +249,13 @@ pub(crate) async fn manage(
 ) -> Result<ManageResponse> {
     let mut call = Call::new(directory, Lane::Stale, deadline);
     call.is_idempotent = true;
-    call.is_write = matches!(
-        request,
-        ManageRequest::ChangeLimits(_)
-            | ManageRequest::Takeover(TakeoverRequest::Start { .. } | TakeoverRequest::Rejoin(_))
-    );
+    call.is_write = matches!(request, ManageRequest::ChangeLimits(_))
+        || matches!(&request, ManageRequest::Takeover(step) if step.is_write());
     // The others wait for further nodes, which would take as long again at the next endpoint.
-    if !matches!(request, ManageRequest::Limits | ManageRequest::CreatedLeases { .. }) {
+    if !matches!(
+        request,
+        ManageRequest::Limits | ManageRequest::CreatedLeases { .. } | ManageRequest::AccessDigest
+    ) {
         call.attempt_limit = deadline.attempt;
     }
     call.run(|| request.clone()).await.map_err(|error| match error {
