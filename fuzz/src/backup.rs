@@ -6,7 +6,7 @@ use std::{fs, path::Path, sync::Arc};
 
 use kv_backup::{
     BackupError, Keys, Observer, Progress, Warning,
-    continuous::{Catalog, Destination, Period, Target, rebuild, verify},
+    continuous::{Catalog, Destination, Period, Target, Users, rebuild, verify},
     snapshot::{Reader, read_all},
 };
 use xxhash_rust::xxh3::xxh3_64;
@@ -58,7 +58,7 @@ pub fn backup_files(input: &[u8]) -> bool {
             ]
         };
         for target in report.periods.iter().flat_map(middle).chain([Target::Latest]) {
-            let rebuilt = rebuild(&from, &catalog, target).await?;
+            let rebuilt = rebuild(&from, &catalog, target, Users::WithoutWithdrawn).await?;
             // A restore reads this file after it has claimed the cluster, when it is too late to fail.
             let read = Reader::rewind(&rebuilt.snapshot).and_then(|it| read_all(it, &Silent));
             assert_eq!(read.expect("a rebuilt snapshot is valid").totals, rebuilt.totals);

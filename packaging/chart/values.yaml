@@ -77,8 +77,9 @@ forceRollout: 0
 backup:
   # s3://BUCKET/PREFIX, or a directory below /backups. There is no backup if it is empty.
   destination: ""
-  # Public keys of age. Without one, the backup is not encrypted.
+  # Public keys of age. A new backup in a bucket needs one, or noEncryption.
   encryptTo: []
+  noEncryption: false
   # Further options of `kvctl backup run`, such as --retain=30d.
   extraArgs: []
   # The remaining values also apply to a restore.
@@ -94,6 +95,8 @@ restore:
   from: ""
   # A revision, or a time such as "2026-12-26T09:10:30Z". The latest state by default.
   to: ""
+  # With `to`, also brings back the users, passwords and permissions that were withdrawn later.
+  earlierUsers: false
   # A Secret with the secret key of age under `identity`. It can be deleted after the restore.
   identitySecret: ""
   # This cluster takes the place of the one that was backed up, and continues its backup. Never set it for a copy.

@@ -18,6 +18,7 @@ mod lease_ttls;
 mod observer;
 mod platform;
 mod redacted;
+mod s3_settings;
 mod slot;
 pub mod snapshot;
 mod spill_map;

@@ -1,6 +1,5 @@
 //! [`Slot`]: a backup's record in the cluster, which holds its history and feeds its metrics.
 
-use std::env;
 use std::path::{self, Path};
 use std::time::Duration;
 
@@ -8,7 +7,7 @@ use kv_client_core::Client;
 use kv_types::{BACKUP_TEXT_BYTES_MAX, BackupChange, BackupMode, BackupReport, Growing, Response};
 use tokio::time::{sleep, timeout};
 
-use crate::{error::BackupError, redacted::redacted};
+use crate::{error::BackupError, redacted::redacted, s3_settings::endpoint};
 
 /// A report that fails shows as lag, and must not delay the backup for long.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -95,8 +94,8 @@ impl Slot {
 pub fn slot_name(destination: &Path) -> String {
     let text = destination.to_string_lossy();
     one_line(&if text.contains("://") || redacted(&text) != text {
-        let endpoint = env::var("AWS_ENDPOINT_URL").or_else(|_| env::var("AWS_ENDPOINT"));
-        let server = endpoint.map(|it| format!(" at {}", redacted(&it))).unwrap_or_default();
+        let server =
+            endpoint().map(|(_name, url)| format!(" at {}", redacted(url))).unwrap_or_default();
         format!("{}{server}", redacted(text.trim_end_matches('/')))
     } else {
         let path = path::absolute(destination).unwrap_or_else(|_| destination.to_owned());

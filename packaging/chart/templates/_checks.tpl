@@ -38,6 +38,14 @@
 {{- fail "bitnami.peerTLS and bitnami.migrateBack need bitnami.enabled" }}
 {{- end }}
 
+{{- with $values.backup }}
+{{- $continues := or $.Release.IsUpgrade (eq (clean .destination) (clean $values.restore.from)) }}
+{{- $isChosen := or .encryptTo .noEncryption (join " " .extraArgs | contains "encrypt") }}
+{{- if and (hasPrefix "s3://" .destination) (not (or $isChosen $continues)) }}
+{{- fail "the bucket would hold all values and password hashes unencrypted: set backup.encryptTo, or backup.noEncryption" }}
+{{- end }}
+{{- end }}
+
 {{- with $values.tls }}
 {{- if and .existingSecret .certManager.issuerRef }}
 {{- fail "set only one of tls.existingSecret and tls.certManager.issuerRef" }}
@@ -86,6 +94,8 @@
 {{- with $values.restore }}
 {{- if and (not .from) (or .to .identitySecret .replacesOriginal) }}
 {{- fail "restore.to, restore.identitySecret and restore.replacesOriginal need restore.from" }}
+{{- else if and .earlierUsers (not .to) }}
+{{- fail "restore.earlierUsers needs restore.to" }}
 {{- else if and .from (eq (clean .from) (clean $values.backup.destination)) (not .replacesOriginal) }}
 {{- fail "this cluster would write to the backup that it is restored from: set restore.replacesOriginal if the original is gone, or else another backup.destination" }}
 {{- end }}

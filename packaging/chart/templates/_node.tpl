@@ -124,6 +124,9 @@ spec:
         {{- range .Values.backup.encryptTo }}
         - --encrypt-to={{ . }}
         {{- end }}
+        {{- if .Values.backup.noEncryption }}
+        - --no-encryption
+        {{- end }}
         {{- if .Values.restore.replacesOriginal }}
         - --incarnation=restored
         {{- end }}

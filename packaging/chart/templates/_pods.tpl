@@ -131,6 +131,9 @@ securityContext:
 {{- end }}
 {{- with $kv.restore }}
 {{- $_ := set $setup "restore" . }}
+{{- if $.Values.restore.earlierUsers }}
+{{- $_ := set . "earlier_users" true }}
+{{- end }}
 {{- if $.Values.restore.identitySecret }}
 {{- $_ := set . "identity_file" "/setup/identity" }}
 {{- end }}

@@ -26,8 +26,10 @@ use crate::{
     snapshot::Input,
 };
 
-/// Large files are transferred in parts of this size. S3 allows 10,000 parts.
+/// Large files are transferred in parts of at least this size.
 const PART_BYTES: usize = 8 << 20;
+/// S3's limit on the parts of an upload.
+const PARTS_MAX: u64 = 10_000;
 /// The largest segment or index, each of which is read into memory.
 pub(super) const FILE_BYTES_MAX: u64 = 1 << 30;
 /// The maximum number of parts in flight.
@@ -109,6 +111,28 @@ impl Destination {
 
     pub(super) const fn is_directory(&self) -> bool {
         self.is_directory
+    }
+
+    /// Fails if a new backup would put plaintext into a bucket, which is usually on someone else's disks.
+    pub async fn refuse_new_plaintext(&self) -> Result<(), BackupError> {
+        // A backup that exists continues as it is. Its writer checks that against the keys.
+        let is_used = async |folder| {
+            Ok::<_, BackupError>(!self.list(folder, None, |_file| Some(())).await?.is_empty())
+        };
+        if self.is_directory
+            || self.keys.recipients().is_some()
+            || is_used("snapshots").await?
+            || is_used("changes").await?
+        {
+            return Ok(());
+        }
+        Err(BackupError::usage(
+            format!(
+                "{} would hold all values and password hashes unencrypted; nothing was written",
+                self.name()
+            ),
+            "pass --encrypt-to with a public key from `age-keygen`, or --no-encryption (KVCTL_NO_ENCRYPTION=true)",
+        ))
     }
 
     /// Fails if this is a directory on a disk that should be mounted, but is not.
@@ -404,13 +428,14 @@ impl Destination {
         let failed = |error| self.failed(file, error);
         let unreadable = |error| BackupError::io(content.name.clone(), error);
         let content = content.rewound().map_err(unreadable)?;
+        let part_bytes = part_bytes(content.metadata().map_err(unreadable)?.len());
         let upload = self.clients.uploads.put_multipart(&file.into()).await.map_err(failed)?;
-        let mut parts = WriteMultipart::new_with_chunk_size(upload, PART_BYTES);
+        let mut parts = WriteMultipart::new_with_chunk_size(upload, part_bytes);
         let sent = async {
             loop {
                 parts.wait_for_capacity(PARTS_IN_FLIGHT).await.map_err(failed)?;
-                let mut part = Vec::with_capacity(PART_BYTES);
-                let read = (&content).take(PART_BYTES as u64).read_to_end(&mut part);
+                let mut part = Vec::with_capacity(part_bytes);
+                let read = (&content).take(part_bytes as u64).read_to_end(&mut part);
                 if read.map_err(unreadable)? == 0 {
                     return Ok(());
                 }
@@ -520,4 +545,24 @@ fn list_directory(path: &Path) -> io::Result<Vec<(String, u64)>> {
         files.extend(entry.file_name().into_string().map(|name| (name, bytes)));
     }
     Ok(files)
+}
+
+/// Returns the size of the parts in which a file is uploaded.
+fn part_bytes(file_bytes: u64) -> usize {
+    usize::try_from(file_bytes.div_ceil(PARTS_MAX)).unwrap_or(usize::MAX).max(PART_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_grow_only_once_there_would_be_too_many() {
+        let largest = PARTS_MAX * PART_BYTES as u64;
+        assert_eq!(
+            [0, largest, largest + 1].map(part_bytes),
+            [PART_BYTES, PART_BYTES, PART_BYTES + 1]
+        );
+        assert_eq!((5_u64 << 40).div_ceil(part_bytes(5 << 40) as u64), PARTS_MAX);
+    }
 }

@@ -8,6 +8,7 @@
 
 use std::sync::atomic::Ordering;
 
+use kv_types::BackupMode;
 use serde::{Deserialize, Serialize};
 
 use super::ages::Ages;
@@ -37,6 +38,9 @@ pub(super) struct Index {
     pub(super) retain_ms: Option<u64>,
     #[serde(default)]
     pub(super) ages: Ages,
+    /// How the last writer ran, and its pause between two rounds. Releases before 0.8.0 do not record it.
+    #[serde(default)]
+    pub(super) pace: Option<(BackupMode, u64)>,
 }
 
 impl Index {

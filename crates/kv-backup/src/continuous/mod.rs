@@ -8,12 +8,12 @@
 //! ```
 //!
 //! * Storage: `destination` holds the files, in a directory or a `bucket` with its `uploads`, and in the formats of `sealed`,
-//!   `segment`, `packs`, `snapshots`, `index` and `restores`. `catalog` lists them.
+//!   `segment`, `packs`, `snapshots`, `index`, `restores` and `missed`. `catalog` lists them.
 //! * Writing: `run` retries and stands by, `recorder` appends what `feed` reads, `clocks` dates it, and `retention` deletes
 //!   by `ages`.
 //! * Reading: [`verify()`] checks all files. `replay` follows the changes up to a point. [`rebuild()`] collects them in an
 //!   `overlay`, which turns them into an ordinary snapshot that keeps `locked_out` users out. [`History`] serves `kvctl log` and
-//!   `revert`.
+//!   `revert`, and [`lost_writes`] finds what a takeover has lost.
 //!
 //! Times are in milliseconds since the Unix epoch.
 
@@ -26,6 +26,8 @@ mod feed;
 mod history;
 mod index;
 mod locked_out;
+mod lost;
+mod missed;
 mod overlay;
 mod packs;
 mod rebuild;
@@ -54,6 +56,8 @@ pub use self::{
     catalog::Catalog,
     destination::Destination,
     history::History,
+    locked_out::Users,
+    lost::{Ending, lost_writes},
     rebuild::{Rebuilt, rebuild},
     recorder::RecordOptions,
     replay::Target,

@@ -8,7 +8,7 @@ use futures::StreamExt as _;
 
 use super::catalog::{Catalog, checked, readable};
 use super::destination::Destination;
-use super::locked_out::keep_locked_out;
+use super::locked_out::{Users, keep_locked_out};
 use super::overlay::Overlay;
 use super::replay::{Replay, Target};
 use super::segment::Segment;
@@ -39,10 +39,11 @@ pub async fn rebuild(
     from: &Destination,
     catalog: &Catalog,
     target: Target,
+    users: Users,
 ) -> Result<Rebuilt, BackupError> {
     let mut unusable = None;
     for id in target.bases(catalog) {
-        let failure = match rebuild_from(from, catalog, id, target).await? {
+        let failure = match rebuild_from(from, catalog, id, target, users).await? {
             Ok(rebuilt) => return Ok(rebuilt),
             Err(failure) => failure,
         };
@@ -58,6 +59,7 @@ async fn rebuild_from(
     catalog: &Catalog,
     id: SnapshotId,
     target: Target,
+    users: Users,
 ) -> Result<Result<Rebuilt, BackupError>, BackupError> {
     let (base, head) = match readable(id.download(from).await)? {
         Ok(downloaded) => downloaded,
@@ -80,7 +82,7 @@ async fn rebuild_from(
     replay.warn_about_access();
     let Replay { mut head, time_ms, .. } = replay;
     if !matches!(target, Target::Latest) {
-        keep_locked_out(from, catalog, id.segment, &mut head.access).await?;
+        keep_locked_out(from, catalog, id.segment, users, &mut head.access).await?;
     }
     readable(blocking(move || merge(&base, &overlay, head, time_ms)).await)
 }
@@ -111,7 +113,7 @@ async fn first_access(
         && !segment.is_locked()
     {
         let Segment { header, access, .. } = segment;
-        if access.is_some() {
+        if access.is_some() && !header.has_later_access {
             earliest = access;
             if header.after < snapshot.revision || header.follows_gap() {
                 break;

@@ -172,6 +172,9 @@ impl<'a> Replay<'a> {
         each: &mut impl FnMut(Entry) -> Result<(), E>,
     ) -> Result<bool, E> {
         let header = segment.header.clone();
+        if header.has_later_access && !matches!(self.target, Target::Latest) {
+            segment.access = None;
+        }
         while let Some(entry) = segment.next()? {
             let time_ms = entry.time_ms.unwrap_or(header.seen_ms);
             if entry.revision > self.included && !self.target.includes(entry.revision, time_ms) {
@@ -227,7 +230,7 @@ impl<'a> Replay<'a> {
         {
             let header = segment.header.clone();
             let first = first.get_or_insert_with(|| header.clone());
-            // A backlog fills several segments, of which only the last has the users.
+            // A backlog fills several segments, and the users belong to the last.
             let is_same_round = header.seen_ms == first.seen_ms;
             let target_ms = target_ms.filter(|it| header.number == number || header.from_ms < *it);
             if header.follows_gap() || !is_same_round && target_ms.is_none() {
@@ -293,17 +296,10 @@ impl<'a> Replay<'a> {
             Target::Latest => false,
         };
         if may_precede && *access != self.head.access {
-            let (what, result) = if access.was_enabled() && !self.head.access.was_enabled() {
-                ("authentication was enabled", "this state is open to everyone")
-            } else {
-                (
-                    "users, roles, limits or authentication changed",
-                    "this state has the earlier ones",
-                )
-            };
             let [from, until] = [header.from_ms, header.seen_ms].map(time_text);
             self.from.warn(Warning::UncertainAccess, &format!(
-                "{what} between {from} and {until}, perhaps before the point to restore; {result}"
+                "users, roles or limits changed between {from} and {until}, perhaps before the point to restore; this state \
+                 may lack what was added then"
             ));
         }
     }

@@ -10,13 +10,17 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use super::catalog::Catalog;
 use super::destination::Destination;
 use super::index::Index;
+use super::missed;
 use super::recorder::{HEARTBEAT, RecordOptions, Recorder, Stop, recovered_incarnation};
+use super::segment::Header;
 use crate::Warning;
 use crate::error::BackupError;
 use crate::slot::Slot;
 
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+/// How often the client is asked whether its node is superseded, which takes no request.
+const SUPERSEDED_POLL: Duration = Duration::from_secs(1);
 /// The number of heartbeats that a writer must miss before another process takes over.
 const MISSED_HEARTBEATS: u32 = 3;
 
@@ -35,18 +39,47 @@ pub async fn record(
     // So that a backup which never gets any further is noticed.
     slot.report(BackupReport::default()).await;
     let kv = kv.with_held_history();
-    Runner {
-        kv,
-        destination,
+    let runner = Runner {
+        kv: kv.clone(),
+        destination: destination.clone(),
         options,
         slot,
         stopping,
         backoff,
         has_written: false,
         is_shared: false,
+    };
+    tokio::select! {
+        result = runner.run() => result,
+        never = watch_for_takeover(&kv, &destination, options.interval) => never,
     }
-    .run()
-    .await
+}
+
+/// Records in the destination whenever the node turns out to be superseded. The cluster is out of reach then, and cannot report it.
+async fn watch_for_takeover(kv: &Client, destination: &Destination, interval: Duration) -> ! {
+    let mut is_recorded = false;
+    loop {
+        sleep(SUPERSEDED_POLL).await;
+        is_recorded &= kv.directory().is_superseded();
+        if is_recorded || !kv.directory().is_superseded() {
+            continue;
+        }
+        if may_have_followed(destination).await {
+            index_stops(destination, interval).await;
+        }
+        is_recorded = kv.directory().is_superseded() && missed::record(destination).await.is_ok();
+        sleep(HEARTBEAT).await;
+    }
+}
+
+/// Returns whether a writer at the other site may have followed the takeover already.
+async fn may_have_followed(destination: &Destination) -> bool {
+    newest_header(destination).await.is_ok_and(|it| it.is_some_and(|it| it.is_recovered))
+}
+
+async fn newest_header(destination: &Destination) -> Result<Option<Header>, BackupError> {
+    let catalog = Catalog::read(destination).await?;
+    Ok(catalog.newest_intact(destination).await?.map(|it| it.header))
 }
 
 /// Brings the backup up to date. Returns its newest revision, and the time until which that is current.
@@ -72,6 +105,10 @@ pub async fn record_once(
             Ok(position) => return Ok(position),
             Err(Stop::Pruned) => {}
             Err(Stop::Refused(failure) | Stop::Failed(failure)) => {
+                if kv.directory().is_superseded() && !may_have_followed(destination).await {
+                    // The failure to report is the other one.
+                    drop(missed::record(destination).await);
+                }
                 slot.report_failure(&failure).await;
                 return Err(failure);
             }
@@ -190,17 +227,13 @@ impl Runner {
 
     /// Completes if the destination lacks the cluster's latest takeover. Its writer may be at the old site, and never stop.
     async fn missed_takeover(&self) {
-        let saved_incarnation = async || -> Result<_, BackupError> {
-            let catalog = Catalog::read(&self.destination).await?;
-            Ok(catalog.newest_intact(&self.destination).await?.and_then(|it| it.header.incarnation))
-        };
         let mut followed = None;
         loop {
             sleep(HEARTBEAT).await;
             // Each request to a bucket is paid for, so it is read only once for each takeover.
             if let Ok(Some(id)) = recovered_incarnation(&self.kv).await
                 && followed != Some(id)
-                && let Ok(saved) = saved_incarnation().await
+                && let Ok(saved) = newest_header(&self.destination).await.map(|it| it?.incarnation)
             {
                 if saved != Some(id) {
                     return;
@@ -210,28 +243,32 @@ impl Runner {
         }
     }
 
-    /// Waits until the index stops advancing.
     async fn stand_by(&self) {
         self.destination.note(&format!(
             "another process is writing to {}; standing by",
             self.destination.name()
         ));
-        let position = |index: Option<Index>| index.map(|index| (index.segment, index.until_ms));
-        let (mut previous, mut missed) = (position(Index::read(&self.destination).await.ok()), 0);
-        // Reading each index of a bucket in turn takes the fewest requests, but must not fall behind the writer.
-        let keeps_pace = !self.destination.is_directory() && self.options.interval <= HEARTBEAT;
-        let mut polled = Instant::now();
-        while missed < MISSED_HEARTBEATS {
-            sleep(HEARTBEAT.max(self.options.interval)).await;
-            // After a suspension, old indexes would pass for heartbeats.
-            let is_on_time = mem::replace(&mut polled, Instant::now()).elapsed() < 2 * HEARTBEAT;
-            // A heartbeat is often a little late, which is no reason to pay for a search of the bucket.
-            let current = match missed == 0 && keeps_pace && is_on_time {
-                true => position(Index::read_next(&self.destination).await).or(previous),
-                false => position(Index::read(&self.destination).await.ok()),
-            };
-            missed = if current == previous { missed + 1 } else { 0 };
-            previous = current;
-        }
+        index_stops(&self.destination, self.options.interval).await;
+    }
+}
+
+/// Waits until the index stops advancing. `interval` is the pause between the rounds of its writer.
+async fn index_stops(destination: &Destination, interval: Duration) {
+    let position = |index: Option<Index>| index.map(|index| (index.segment, index.until_ms));
+    let (mut previous, mut missed) = (position(Index::read(destination).await.ok()), 0);
+    // Reading each index of a bucket in turn takes the fewest requests, but must not fall behind the writer.
+    let keeps_pace = !destination.is_directory() && interval <= HEARTBEAT;
+    let mut polled = Instant::now();
+    while missed < MISSED_HEARTBEATS {
+        sleep(HEARTBEAT.max(interval)).await;
+        // After a suspension, old indexes would pass for heartbeats.
+        let is_on_time = mem::replace(&mut polled, Instant::now()).elapsed() < 2 * HEARTBEAT;
+        // A heartbeat is often a little late, which is no reason to pay for a search of the bucket.
+        let current = match missed == 0 && keeps_pace && is_on_time {
+            true => position(Index::read_next(destination).await).or(previous),
+            false => position(Index::read(destination).await.ok()),
+        };
+        missed = if current == previous { missed + 1 } else { 0 };
+        previous = current;
     }
 }

@@ -80,6 +80,9 @@ pub(super) struct Header {
     /// Whether a recovery has started that incarnation. Releases before 0.7.0 do not record it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_recovered: bool,
+    /// Whether its users are those of a later revision. A backlog starts with them, in case its writer does not get to the end.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_later_access: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) encryption: Option<Encryption>,
 }

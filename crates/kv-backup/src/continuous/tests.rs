@@ -142,8 +142,12 @@ impl Backup {
 
     /// Returns the first line of the restored state, and the warnings.
     async fn restore(&self, target: Target) -> (Head, String) {
+        self.restore_with(target, Users::Earlier).await
+    }
+
+    async fn restore_with(&self, target: Target, users: Users) -> (Head, String) {
         let catalog = Catalog::read_existing(&self.to).await.unwrap();
-        let rebuilt = rebuild(&self.to, &catalog, target).await.unwrap();
+        let rebuilt = rebuild(&self.to, &catalog, target, users).await.unwrap();
         (rebuilt.head, self.notes.try_iter().collect())
     }
 }
@@ -161,7 +165,8 @@ async fn a_damaged_first_line_is_not_blamed_on_the_next_segment() {
     backup.to.upload(&BASE.path(), &snapshot).await.unwrap();
     assert_eq!(BASE.download(&backup.to).await.unwrap().1.cluster_id, "flipped");
     let catalog = Catalog::read_existing(&backup.to).await.unwrap();
-    let error = rebuild(&backup.to, &catalog, Target::Revision(2)).await.unwrap_err();
+    let error =
+        rebuild(&backup.to, &catalog, Target::Revision(2), Users::Earlier).await.unwrap_err();
     assert!(error.to_string().contains(&BASE.path()), "{error}");
 }
 
@@ -193,7 +198,8 @@ async fn users_that_a_wrong_clock_has_dated_are_not_lost() {
 }
 
 #[tokio::test]
-async fn a_restore_warns_if_authentication_may_have_been_enabled() {
+async fn authentication_that_may_have_been_enabled_is_restored_unless_the_earlier_users_are_wanted()
+{
     let mut backup = Backup::new().await;
     // One round that fills two segments.
     backup.append(&[200, 300], (299, 600), SavedAccess::Unknown).await;
@@ -208,7 +214,11 @@ async fn a_restore_warns_if_authentication_may_have_been_enabled() {
     ] {
         let (head, said) = backup.restore(target).await;
         assert_eq!(head.access, users(false));
-        assert_eq!(said.matches("authentication was enabled").count(), 1, "{target:?}: {said}");
+        assert_eq!(said.matches("perhaps before the point").count(), 1, "{target:?}: {said}");
+        assert_eq!(
+            backup.restore_with(target, Users::WithoutWithdrawn).await.0.access,
+            users(true)
+        );
     }
     for (target, enabled) in
         [(Target::Time(100), false), (Target::Revision(5), true), (Target::Latest, true)]

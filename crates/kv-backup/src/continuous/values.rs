@@ -2,6 +2,7 @@
 
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 
+use bytes::Bytes;
 use kv_types::KeyValue;
 use tempfile::SpooledTempFile;
 
@@ -33,6 +34,21 @@ impl Values {
         self.file.write_all(line.as_bytes()).map_err(failed)?;
         self.places[index] = (offset, line.len());
         Ok(())
+    }
+
+    /// Appends a bare value, or an absent item, and returns its index.
+    pub fn push(&mut self, key: Bytes, value: Option<Bytes>) -> Result<usize, BackupError> {
+        let item = |value| KeyValue {
+            key,
+            value,
+            create_revision: 0,
+            mod_revision: 0,
+            version: 0,
+            lease: 0,
+        };
+        let index = self.places.len();
+        self.places.push((0, 0));
+        self.set(index, value.map(item)).map(|()| index)
     }
 
     /// Returns the item at an index.

@@ -2,19 +2,26 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use kv_types::IncarnationId;
+use kv_types::{BackupMode, IncarnationId};
 
 use super::catalog::{Catalog, Checked, checked, list_segments};
 use super::clocks::SKEW_MAX_MS;
 use super::destination::Destination;
 use super::index::Index;
+use super::missed;
 use super::segment::{self, Entry, Link, Segment};
 use super::snapshots::SnapshotId;
 use crate::error::BackupError;
 use crate::snapshot::{Head, SavedAccess};
+
+/// The lag at which a continuous backup counts as stopped, as in the shipped alert.
+const LAG_MAX: Duration = Duration::from_secs(5 * 60);
+/// The least age at which a backup without a known schedule does.
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A period in which every revision and every time can be restored.
 #[derive(Clone, Copy, Debug)]
@@ -64,6 +71,10 @@ pub struct Report {
     pub segments: u64,
     /// The size of all files.
     pub bytes: u64,
+    /// The age beyond which the backup has stopped. Only its operator knows that for a job that runs from time to time.
+    pub age_max: Option<Duration>,
+    /// Whether it ends because a takeover has superseded its node.
+    pub has_missed_takeover: bool,
     /// The newest snapshot, and whether it is intact.
     newest: Option<(SnapshotId, bool)>,
 }
@@ -85,6 +96,15 @@ pub async fn verify(from: &Destination) -> Result<Report, BackupError> {
     {
         report.problems.retain(|(segment, _)| *segment >= oldest.segment);
     }
+    report.has_missed_takeover = missed::is_recorded(from, &catalog).await?;
+    report.age_max = catalog.index.as_ref().ok().and_then(|index| match index.pace {
+        Some((BackupMode::Continuous, interval_ms)) => {
+            Some(LAG_MAX + Duration::from_millis(interval_ms))
+        }
+        Some((BackupMode::Once | BackupMode::Snapshot, _)) => None,
+        // No schedule of an earlier release leaves out its whole retention period.
+        None => index.retain_ms.map(|it| Duration::from_millis(it).max(DAY)),
+    });
     report.problems.extend(catalog.index.err().map(|problem| (catalog.last, problem)));
     Ok(report)
 }

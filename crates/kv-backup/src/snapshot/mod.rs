@@ -3,6 +3,7 @@
 //! `format` defines the file, `input` opens one, and `batches` reads its keys. `source` reads a cluster, and `saved_access`
 //! its users and roles.
 
+mod access_changes;
 mod batches;
 mod format;
 mod input;
@@ -11,6 +12,7 @@ mod source;
 
 use std::sync::atomic::Ordering;
 
+pub use self::access_changes::access_changes;
 pub use self::{
     batches::{BATCH_KEYS, Batch, Batches},
     format::{Checksum, Head, Reader, Record, Totals, Writer},

@@ -10,9 +10,7 @@
 //!
 //! A limit without a prefix or a user is a default. `limits` is left out if there are none.
 
-use std::sync::Arc;
-
-use kv_client_core::{Client, ErrorKind};
+use kv_client_core::{Client, Effect, Error, ErrorKind, internals::LOGIN_HINT};
 use kv_jsonl::{Fields, Object};
 use kv_types::{
     AccessBackup, Limit, Permission, Redacted, Resource, RoleReport, Subject, UserBackup,
@@ -20,9 +18,9 @@ use kv_types::{
 };
 use kv_units::counted;
 
-use crate::Warning;
 use crate::error::BackupError;
-use crate::observer::Observer;
+
+const SKIP_HINT: &str = "pass --skip-users to save only the keys";
 
 /// A snapshot's record of users, roles and the auth state.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -30,7 +28,7 @@ pub enum SavedAccess {
     /// No record: a release before 0.4.0 wrote the snapshot.
     #[default]
     Unknown,
-    /// The users and roles could not be read.
+    /// The users and roles were left out.
     Omitted {
         /// Whether authentication was enabled.
         enabled: bool,
@@ -46,44 +44,47 @@ impl SavedAccess {
         matches!(self, Self::Complete(backup, _) if backup.enabled)
     }
 
-    /// Fetches users and roles. Warns instead of failing if that is not allowed or supported: the keys still need a
-    /// backup.
-    pub(crate) async fn fetch(
-        kv: &Client,
-        observer: &Arc<dyn Observer>,
-    ) -> Result<Self, BackupError> {
-        let omitted = |enabled, reason: &str| {
-            observer.warn(
-                Warning::OmittedUsers,
-                &format!("the snapshot will not include users and roles: {reason}"),
-            );
-            Ok(Self::Omitted { enabled })
-        };
-        let report = match kv.access().backup().await {
-            Ok(backup) => {
-                return Ok(Self::Complete(backup, kv.limits().await.map_err(BackupError::Read)?));
-            }
-            Err(error) if error.kind() == ErrorKind::Unsupported => kv.access().report().await,
-            Err(error) => Err(error),
-        };
-        match report {
-            Ok(report) if report.users.len() > 1 || !report.roles.is_empty() => {
-                omitted(report.enabled, "that needs a node with release 0.4.0 or newer")
-            }
-            Ok(report) => Ok(Self::Complete(
-                AccessBackup { requires_tls: report.requires_tls, ..AccessBackup::default() },
-                Vec::new(),
-            )),
-            Err(error) if error.kind() == ErrorKind::Denied => omitted(
-                true,
-                "that needs the role `backup`, the permission `admin`, or a node's admin socket",
-            ),
-            // Releases before 0.3.0 have no users.
+    /// Fetches users, roles and limits, or if they are to be `skipped`, only whether authentication is enabled.
+    pub(crate) async fn fetch(kv: &Client, skipped: bool) -> Result<Self, BackupError> {
+        let backup = match kv.access().backup().await {
+            Ok(backup) => backup,
             Err(error) if error.kind() == ErrorKind::Unsupported => {
-                Ok(Self::Complete(AccessBackup::default(), Vec::new()))
+                return Self::of_old_node(kv, skipped).await;
             }
-            Err(error) => Err(BackupError::Read(error)),
+            Err(error) if error.kind() == ErrorKind::Denied && skipped => {
+                return Ok(Self::Omitted { enabled: true });
+            }
+            Err(error) => return Err(unreadable(error)),
+        };
+        if skipped {
+            return Ok(Self::Omitted { enabled: backup.enabled });
         }
+        Ok(Self::Complete(backup, kv.limits().await.map_err(BackupError::Read)?))
+    }
+
+    /// Releases before 0.4.0 cannot export their users, and those before 0.3.0 have none.
+    async fn of_old_node(kv: &Client, skipped: bool) -> Result<Self, BackupError> {
+        let requires_tls = match kv.access().report().await {
+            Ok(report) if report.users.len() <= 1 && report.roles.is_empty() => report.requires_tls,
+            Ok(report) if skipped => return Ok(Self::Omitted { enabled: report.enabled }),
+            Ok(_) => {
+                return Err(BackupError::refused(
+                    "only release 0.4.0 and later can save users and roles",
+                    SKIP_HINT,
+                ));
+            }
+            Err(error) if error.kind() == ErrorKind::Denied && skipped => {
+                return Ok(Self::Omitted { enabled: true });
+            }
+            Err(error) if error.kind() == ErrorKind::Unsupported => false,
+            Err(error) => return Err(unreadable(error)),
+        };
+        Ok(Self::Complete(AccessBackup { requires_tls, ..AccessBackup::default() }, Vec::new()))
+    }
+
+    /// Returns a number that changes with the users, roles and limits, unless they are `skipped` or the nodes are too old.
+    pub(crate) async fn digest(kv: &Client, skipped: bool) -> Result<Option<u64>, BackupError> {
+        if skipped { Ok(None) } else { kv.access_digest().await.map_err(unreadable) }
     }
 
     /// Returns whether the saved cluster is known to have required authentication.
@@ -168,6 +169,20 @@ impl SavedAccess {
             read_list(&mut auth, "limits", read_limit)?,
         ))
     }
+}
+
+fn unreadable(error: Error) -> BackupError {
+    if error.kind() != ErrorKind::Denied || error.hint() == LOGIN_HINT {
+        return BackupError::Read(error);
+    }
+    let hint =
+        format!("use a user with the role `backup`, or a node's admin socket; or {SKIP_HINT}");
+    BackupError::Write(Error::new(
+        ErrorKind::Denied,
+        Effect::None,
+        format!("cannot save users and roles: {error}"),
+        hint,
+    ))
 }
 
 /// Returns the number of roles without `root`, which is built in even if an etcd client has added it.

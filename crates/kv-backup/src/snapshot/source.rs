@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::future::ready;
-use std::sync::Arc;
 use std::time::SystemTime;
 
 use futures::{Stream, StreamExt as _, stream};
@@ -17,7 +16,6 @@ use kv_types::{IMPORT_MARKER, Protection, RESTORE_MARKER, health::Health, unix_m
 
 use super::{Head, Record, SavedAccess};
 use crate::error::BackupError;
-use crate::observer::Observer;
 
 /// A snapshot whose revision is chosen, but whose keys are not read yet.
 #[derive(Debug)]
@@ -33,18 +31,23 @@ pub struct Source {
 
 impl Source {
     /// Chooses the revision, and reads the leases and users.
-    pub async fn open(kv: &Client, observer: &Arc<dyn Observer>) -> Result<Self, BackupError> {
+    pub async fn open(kv: &Client, skips_users: bool) -> Result<Self, BackupError> {
         let backups = kv.backups().await.map_err(BackupError::Read)?;
         let incarnation = backups.unwrap_or_default().incarnation_id();
         let first = kv.revision().await.map_err(BackupError::Read)?;
         let before = kv.leases().await.map_err(BackupError::Read)?;
-        let access = SavedAccess::fetch(kv, observer).await?;
+        let digest = SavedAccess::digest(kv, skips_users).await?;
+        let mut access = SavedAccess::fetch(kv, skips_users).await?;
         let revision = kv.revision().await.map_err(BackupError::Read)?;
         let after = kv.leases().await.map_err(BackupError::Read)?;
         // A key that is refreshed often with a TTL has a lease that may be in neither listing.
         let mut leases = kv.created_leases(first, revision).await.map_err(BackupError::Read)?;
         leases.extend(before.into_iter().chain(after).map(|it| (it.lease, it.ttl_ms)));
         check_not_importing(kv, &access).await?;
+        // No write is saved without the changes to users that preceded it.
+        if SavedAccess::digest(kv, skips_users).await? != digest {
+            access = SavedAccess::fetch(kv, skips_users).await?;
+        }
         let cluster_id = kv.directory().cluster_id().map(|id| id.to_string()).unwrap_or_default();
         let own_ms = unix_ms(SystemTime::now());
         let cluster = kv.cluster();

@@ -9,7 +9,7 @@ use crate::Warning;
 use crate::continuous::catalog::checked;
 use crate::continuous::index::Index;
 use crate::continuous::sealed::Version;
-use crate::continuous::{packs, segment};
+use crate::continuous::{millis, packs, segment};
 use crate::error::BackupError;
 
 /// How often the files in a bucket are checked, where each request is paid for.
@@ -112,6 +112,7 @@ impl Recorder<'_> {
             snapshots: self.snapshots.keys().copied().collect(),
             retain_ms: self.retain_ms,
             ages: self.ages.clone(),
+            pace: Some((self.slot.mode, millis(self.options.interval))),
         };
         (index, Version::of(self.merging.has_begun || self.tail.encryption.is_some()))
     }

@@ -17,10 +17,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kv_client_core::{
-    Client, ErrorKind,
+    Client,
     internals::{FIRST_REVISION, bytes_text},
 };
-use kv_types::{AccessReport, BackupReport, IncarnationId};
+use kv_types::{BackupReport, IncarnationId};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, timeout};
 
@@ -41,7 +41,7 @@ use crate::snapshot::{SavedAccess, Source, check_not_restoring};
 
 /// How often the index is rewritten while the store is idle, and the destination is checked for outside changes.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(5);
-/// How often users are exported although their listing is unchanged. Only that finds a new password, but each export is audited.
+/// How often users are exported from idle nodes that are too old to tell whether they have changed. Each export is audited.
 const EXPORT_EVERY: Duration = Duration::from_secs(60);
 /// The time for which the cluster time may be unknown before that is reported.
 const CLUSTER_TIME_PATIENCE: Duration = Duration::from_secs(60);
@@ -61,6 +61,8 @@ pub struct RecordOptions {
     pub timeout: Duration,
     /// The incarnation into which the backup of an earlier one may continue.
     pub incarnation: Option<IncarnationId>,
+    /// Whether to leave out users, roles and limits.
+    pub skips_users: bool,
 }
 
 /// The reason why a recorder cannot continue.
@@ -149,9 +151,9 @@ pub(super) struct Recorder<'a> {
     is_linked: bool,
     /// Whether both clocks have jumped back since the newest snapshot. A replay would end at the changes that they misdated.
     is_misdated: bool,
-    /// The users and roles that were last written, and their listing at that time.
+    /// The users and roles that were last written, and the cluster's digest of them.
     access: SavedAccess,
-    listing: Option<AccessReport>,
+    access_digest: Option<u64>,
     /// The snapshots that have not expired, with the sizes of those that exist.
     snapshots: BTreeMap<SnapshotId, Option<u64>>,
     ages: Ages,
@@ -340,7 +342,7 @@ impl<'a> Recorder<'a> {
             // Nothing is held yet.
             self.report_position(self.kv.revision().await.map_err(BackupError::Read)?).await;
         }
-        let source = Source::open(self.kv, self.destination.observer()).await?;
+        let source = Source::open(self.kv, self.options.skips_users).await?;
         let (revision, access) = (source.head.revision, source.head.access.clone());
         let hold = Arc::new(revision);
         self.snapshot_hold = Arc::downgrade(&hold);
@@ -370,33 +372,28 @@ impl<'a> Recorder<'a> {
     }
 
     async fn catch_up(&mut self) -> Result<(), Stop> {
-        let access = self.changed_access().await?;
+        // In this order, no write is saved without the changes to users that preceded it.
         let revision = self.kv.revision().await.map_err(BackupError::Read)?;
+        let access = self.changed_access(revision).await?;
         self.save(self.observation(revision, access)).await
     }
 
     /// Returns the users, roles and limits if they have changed, which they do without a revision.
-    async fn changed_access(&mut self) -> Result<SavedAccess, BackupError> {
-        // Each denied request would be audited. The next snapshot tries again.
+    async fn changed_access(&mut self, revision: u64) -> Result<SavedAccess, BackupError> {
+        // Each denied request would be audited. The next snapshot looks again.
         if let SavedAccess::Omitted { .. } = self.access {
             return Ok(SavedAccess::Unknown);
         }
-        let listing = match self.kv.access().report().await {
-            Ok(listing) => Some(listing),
-            Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::Unsupported) => {
-                None
-            }
-            Err(error) => return Err(BackupError::Read(error)),
+        let digest = SavedAccess::digest(self.kv, self.options.skips_users).await?;
+        let is_unchanged = match digest {
+            Some(_) => digest == self.access_digest,
+            None => revision == self.tail.revision && !self.next_export.is_due(),
         };
-        if listing == self.listing
-            && !self.next_export.is_due()
-            && (listing.is_none()
-                || self.kv.limits().await.map_err(BackupError::Read)? == self.access.limits())
-        {
+        if is_unchanged {
             return Ok(SavedAccess::Unknown);
         }
-        let access = SavedAccess::fetch(self.kv, self.destination.observer()).await?;
-        (self.listing, self.next_export) = (listing, Timer::after(EXPORT_EVERY));
+        let access = SavedAccess::fetch(self.kv, self.options.skips_users).await?;
+        (self.access_digest, self.next_export) = (digest, Timer::after(EXPORT_EVERY));
         Ok(if access == self.access { SavedAccess::Unknown } else { access })
     }
 
@@ -473,7 +470,9 @@ impl<'a> Recorder<'a> {
         } else {
             // The next revision may have the same time.
             let written_ms = changes.fingerprint.and_then(|it| it.time_ms).unwrap_or_default();
-            (written_ms.saturating_sub(1).min(seen.until_ms), &SavedAccess::Unknown)
+            let access =
+                if seen.access == self.access { &SavedAccess::Unknown } else { &seen.access };
+            (written_ms.saturating_sub(1).min(seen.until_ms), access)
         };
         let mut header = Header {
             number: self.tail.number + 1,
@@ -483,6 +482,7 @@ impl<'a> Recorder<'a> {
             from_ms: self.tail.until_ms,
             until_ms: self.tail.until_ms.max(until_ms),
             seen_ms: seen.seen_ms,
+            has_later_access: changes.revision != seen.revision && *access != SavedAccess::Unknown,
             fingerprint: changes.fingerprint.or(self.tail.fingerprint),
             ..self.tail.clone()
         };

@@ -102,7 +102,7 @@ impl<'a> Recorder<'a> {
             checksum,
             is_misdated: false,
             access: SavedAccess::Unknown,
-            listing: None,
+            access_digest: None,
             retain_ms: retention::period_ms(options.retain, &catalog),
             verified: None,
             ages: catalog.index.map(|it| it.ages).unwrap_or_default(),
