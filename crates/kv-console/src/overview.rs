@@ -66,6 +66,8 @@ struct Member {
     is_voter: bool,
     /// A node of an older release can be up without providing a view.
     is_up: bool,
+    /// Whether it waits to rejoin after a takeover.
+    is_superseded: bool,
     /// The node's summary, or `None` if it could not be fetched.
     view: Option<NodeSummary>,
     /// The reason why `view` is missing.
@@ -266,6 +268,7 @@ fn judge(nodes: &[Observation], index: u64, id: String, told_by: NodeId) -> Clus
         address: node.address.clone(),
         is_voter: node.is_voter,
         is_up: node.is_up,
+        is_superseded: rules.is_superseded(node.id.get()),
         view: node.view.clone().ok(),
         error: node.view.as_ref().err().cloned().unwrap_or_default(),
         restart: describe_restart(&rules, node.id.get(), index),
@@ -288,6 +291,9 @@ const fn describe_health(health: Health) -> Option<&'static str> {
     Some(match health {
         // This node has tried to reach all members, so those that have not reported are down for it.
         Health::Unknown | Health::NoQuorum => "no quorum: nothing can be written",
+        Health::Switching => {
+            "switching: nothing can be written until a majority of both the old and the new voters are connected"
+        }
         Health::NoLeader => "no leader: nothing can be written",
         Health::Stalled => "stalled: writes do not complete",
         Health::Diverged => "diverged: reads may be wrong",

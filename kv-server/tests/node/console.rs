@@ -531,3 +531,33 @@ fn only_an_operator_on_the_own_site_closes_a_connection() {
         assert_eq!(ci.get("limits").await["total"], 0);
     });
 }
+
+#[test]
+fn objects_of_kubernetes_are_deleted_and_restored_one_by_one() {
+    Setup::nodes(1).operate(|it| it.http_anonymous_edit = true).run(async |cluster| {
+        let (kv, visitor) = (cluster.client(), visit(cluster, 1));
+        for (name, owners) in [("claim", json!([{ "uid": "set" }])), ("set", json!([]))] {
+            let metadata = json!({ "name": name, "uid": name, "ownerReferences": owners });
+            kv.put(
+                format!("/registry/things/{name}"),
+                json!({ "kind": "K", "metadata": metadata }).to_string(),
+            )
+            .await
+            .unwrap();
+        }
+        let after = kv.revision().await.unwrap();
+        visitor.json(&format!("DELETE /api/keys?prefix=/registry/&revision={after}"), b"").await;
+        let upto = kv.revision().await.unwrap();
+        assert_eq!(upto, after + 2);
+        visitor
+            .json(
+                &format!(
+                    "POST /api/undo?prefix=/registry/&after={after}&upto={upto}&revision={upto}"
+                ),
+                b"",
+            )
+            .await;
+        let items = kv.range(prefix("/registry/")).await.unwrap().items;
+        assert_eq!(Vec::from_iter(items.iter().map(|it| it.mod_revision - upto)), [2, 1]);
+    });
+}

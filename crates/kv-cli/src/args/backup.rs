@@ -19,12 +19,13 @@ pub(crate) enum Backup {
     ///
     /// The cluster keeps the changes that are not saved yet, even if they are compacted, until `kvctl backup drop`.
     ///
-    /// The backup holds password hashes. Without the role `backup` or the permission `admin`, users and roles are left out, with a warning.
+    /// The backup holds password hashes. Reading them takes the role `backup` or the permission `admin`.
     ///
     /// S3 is configured by `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_REGION` and `AWS_ENDPOINT_URL`.
     Run(BackupRun),
-    /// Check every file of a backup, and list the revisions and times that it covers; exit code 6 if a file is missing or
-    /// damaged.
+    /// Check every file of a backup, and list the revisions and times that it covers; exit code 6 unless it is intact and current.
+    ///
+    /// It fails on a missing or damaged file, a gap, a continuous backup that has stopped, and one that has missed a takeover.
     Verify(BackupVerify),
     /// Restore a revision or a point in time into an empty cluster, or some of its keys into any cluster.
     ///
@@ -75,6 +76,12 @@ pub(crate) struct BackupRun {
     pub(crate) patience: Duration,
     #[command(flatten)]
     pub(crate) recipients: Recipients,
+    /// Start a backup in a bucket without --encrypt-to, so that anyone who can read the bucket can read all values.
+    #[arg(long, env = "KVCTL_NO_ENCRYPTION", value_parser = clap::builder::BoolishValueParser::new(), hide_env_values = true)]
+    pub(crate) no_encryption: bool,
+    /// Leave out users, roles and limits.
+    #[arg(long)]
+    pub(crate) skip_users: bool,
     /// Continue the backup of a cluster into the one that has replaced it by a restore or a recovery.
     ///
     /// `kvctl backup list` shows the id. The option has no effect on any other cluster, so it can stay in a configuration file.
@@ -91,12 +98,15 @@ pub(crate) struct BackupVerify {
     /// Directory, or `s3://BUCKET/PREFIX`.
     #[arg(value_name = "DEST")]
     pub(crate) destination: PathBuf,
-    /// Also exit with 6 if the newest state that can be restored is older than this.
+    /// Maximum age of the newest state that can be restored [default: 5m for a continuous backup, none for one made with --once].
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) max_age: Option<Duration>,
-    /// Also exit with 6 if changes are missing between two periods, or after the last one.
+    /// Succeed although changes are missing between two periods, until that gap has expired.
+    #[arg(long, overrides_with = "no_gaps")]
+    pub(crate) allow_gaps: bool,
+    /// Fail on such a gap, which is the default.
     #[arg(long)]
-    pub(crate) no_gaps: bool,
+    no_gaps: bool,
     #[command(flatten)]
     pub(crate) identities: Identities,
 }
@@ -109,6 +119,9 @@ pub(crate) struct BackupRestore {
     /// Revision or time to restore, such as 812, 09:10, '2026-12-26 09:10:30' or 2h [default: the latest].
     #[arg(long, value_name = "REVISION|TIME", value_parser = nonzero_point)]
     pub(crate) to: Option<When>,
+    /// With --to, also bring back the users, passwords and permissions that were withdrawn later.
+    #[arg(long, requires = "to")]
+    pub(crate) earlier_users: bool,
     /// Write a snapshot file instead of restoring into a cluster.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["selection", "skip_users", "margin"])]
     pub(crate) save: Option<PathBuf>,

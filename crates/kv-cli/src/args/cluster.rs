@@ -61,11 +61,26 @@ pub(crate) enum Members {
         /// Ids or names of the new voters [default: all survivors].
         #[arg(value_name = "NODE", value_delimiter = ',')]
         voters: Vec<String>,
+        /// Let the existing leases be renewed. A client may then keep a lock that the cluster has granted to another.
+        #[arg(long)]
+        keep_leases: bool,
     },
-    /// Print the writes that a takeover has lost, from the nodes that have returned since, as JSON lines for `import`.
-    LostWrites,
-    /// Make the nodes that have returned after a takeover discard their data, and rejoin as standbys. Asks first.
-    Rejoin,
+    /// Print the writes that a takeover has lost, as JSON lines for `import`; exit code 6 if the list may be incomplete.
+    ///
+    /// They are read from the nodes that have returned since, or from a backup.
+    LostWrites {
+        #[command(flatten)]
+        backup: super::FromBackup,
+    },
+    /// Make the nodes that have returned after a takeover discard their data, and rejoin as standbys, one at a time. Asks first.
+    Rejoin {
+        /// Ids or names [default: all superseded nodes].
+        #[arg(value_name = "NODE", value_delimiter = ',')]
+        nodes: Vec<String>,
+        /// Wait up to this long for each to catch up.
+        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration)]
+        wait: Duration,
+    },
     /// Remove a node permanently: it stops, and its id is never reused. Fails if the remaining nodes would
     /// have no quorum.
     Remove {

@@ -263,8 +263,8 @@ pub(crate) enum Snapshot {
     ///
     /// The format is JSON lines, compressed with zstd. An incomplete snapshot never replaces a file.
     ///
-    /// The file holds password hashes, so only its owner can read it. Without the permission `admin`, users and roles are left
-    /// out, with a warning.
+    /// The file holds password hashes, so only its owner can read it. Reading them takes the role `backup` or the permission
+    /// `admin`.
     ///
     /// Prompts before overwriting an existing file; in a script, pass --force.
     Save {
@@ -273,6 +273,9 @@ pub(crate) enum Snapshot {
         /// Overwrite an existing file without asking.
         #[arg(long)]
         force: bool,
+        /// Leave out users, roles and limits.
+        #[arg(long)]
+        skip_users: bool,
         /// How long to retry a request before giving up.
         #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
         patience: Duration,

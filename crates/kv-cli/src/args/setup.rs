@@ -7,7 +7,7 @@ use clap::Args;
 
 const FILE_HELP: &str = r#"The file is JSON. Every field is optional, and paths are relative to the working directory:
 
-{"restore": {"from": "s3://backups/kv", "to": "812", "identity_file": "backup.key"},
+{"restore": {"from": "s3://backups/kv", "to": "812", "earlier_users": false, "identity_file": "backup.key"},
  "roles": {"app": {"read": ["app/"], "write": ["app/"], "operate": false, "admin": false}},
  "users": {"root": {"password_file": "root.txt", "roles": ["root"]}}}
 

@@ -19,6 +19,7 @@ use super::{
 };
 use crate::args::{Del, Format, Get, Global, Prefix, Put, ShowValues};
 use crate::ask;
+use crate::commands::steps::Objects;
 use crate::failure::Failure;
 use crate::output::{Output, narrate};
 use crate::progress::waiting;
@@ -314,6 +315,7 @@ async fn del_prefix(global: &Global, prefix: &Prefix) -> Result<Deleted, Failure
     if !global.yes {
         confirm(&kv, prefix).await?;
     }
+    let objects = Objects::deletions(&kv, &prefix.range()).await?.write(&kv).await?;
     let delete = kv.delete(prefix.range());
     let deleted = match waiting("deleting", delete.clone().into_future()).await {
         // A prefix is never malformed, so the range is over the limit.
@@ -323,7 +325,9 @@ async fn del_prefix(global: &Global, prefix: &Prefix) -> Result<Deleted, Failure
         }
         deleted => deleted,
     };
-    deleted.map_err(Failure::Write)
+    let mut deleted = deleted.map_err(Failure::Write)?;
+    deleted.count += objects.count;
+    Ok(deleted)
 }
 
 /// Asks for confirmation, with the number of keys.

@@ -32,8 +32,8 @@ pub(crate) async fn members(global: &Global, args: Members) -> Result<(), Failur
         | Members::Add { .. }
         | Members::Shrink { .. }
         | Members::Takeover { .. }
-        | Members::LostWrites
-        | Members::Rejoin => BTreeMap::new(),
+        | Members::LostWrites { .. }
+        | Members::Rejoin { .. } => BTreeMap::new(),
         Members::Promote { .. }
         | Members::Replace { .. }
         | Members::Demote { .. }
@@ -66,12 +66,14 @@ pub(crate) async fn members(global: &Global, args: Members) -> Result<(), Failur
             let voters = confirm_voters(global, &kv, BTreeSet::from_iter(named)).await?;
             retry_while_refused(wait, async || cluster.switch(&voters).await).await
         }
-        Members::Takeover { voters } => {
-            let (members, names) = takeover::take_over(global, &kv, voters).await?;
+        Members::Takeover { voters, keep_leases } => {
+            let (members, names) = takeover::take_over(global, &kv, voters, keep_leases).await?;
             return list(output, &members, &names);
         }
-        Members::LostWrites => return takeover::lost_writes(global, &kv).await,
-        Members::Rejoin => return takeover::rejoin(global, &kv).await,
+        Members::LostWrites { backup } => return takeover::lost_writes(global, &kv, &backup).await,
+        Members::Rejoin { nodes, wait } => {
+            return takeover::rejoin(global, &kv, &nodes, wait).await;
+        }
         Members::Remove { id } => cluster.remove(find(&kv, id, &names).await?).await,
         Members::Shrink { from, to } => return shrink(&cluster, &from, &to).await,
         Members::Move { id, addresses } => {

@@ -34,6 +34,7 @@ mod shrink;
 mod snapshot;
 mod standbys;
 mod status;
+mod steps;
 mod takeover;
 mod tls;
 mod top;

@@ -6,9 +6,11 @@ use std::time::Duration;
 use kv_client_core::{ClusterStatus, NodeReport, internals::Contact};
 use kv_types::{
     NodeStatus,
-    health::{Health, STUCK},
+    health::{Health, STUCK, SWITCHING},
+    takeover::SUPERSEDED_ADVICE,
 };
 
+use super::members::join_ids;
 use super::standbys::Lags;
 use super::status::{connected_peers, role, storage};
 use super::upgrade::{levels, release};
@@ -52,8 +54,19 @@ pub(super) fn print(
             output.fact("standby", Emphasis::None, &format!("node {} {lag}", id(node)))?;
         }
     }
+    for node in status.nodes.iter().filter(|it| it.details.priority > 0) {
+        let text = format!("{} for node {}", node.details.priority, id(node));
+        output.fact("priority", Emphasis::None, &text)?;
+    }
     if let Some(impairment) = impairment(status) {
         output.fact("problem", Emphasis::Alarm, impairment)?;
+    }
+    if status.nodes.iter().any(|it| it.contact == Contact::Superseded) {
+        output.fact(
+            "problem",
+            Emphasis::Alarm,
+            &format!("for each superseded node, {SUPERSEDED_ADVICE}"),
+        )?;
     }
     output.line("")?;
     let newest = status.rules().commit_index();
@@ -74,9 +87,10 @@ pub(super) fn is_misaddressed(node: &NodeReport) -> bool {
     node.contact == Contact::Misaddressed || node.details.is_misaddressed
 }
 
-/// Describes what is wrong with a cluster that has a leader and a quorum.
+/// Describes what is wrong with a cluster, other than that it lacks a leader or a quorum.
 pub(super) fn impairment(status: &ClusterStatus) -> Option<&'static str> {
     match status.health() {
+        Health::Switching => Some(SWITCHING),
         Health::Stalled => Some("the cluster is stalled, so writes do not complete"),
         Health::Diverged => Some(DIVERGED),
         Health::Damaged => Some("too few voters have intact data, so some reads may fail"),
@@ -101,6 +115,15 @@ fn coarse(time: Duration) -> String {
 
 /// Describes how many voters are up, and how many more may fail.
 pub(super) fn quorum(status: &ClusterStatus) -> String {
+    if let Some(sets) = status.rules().switching().filter(|_| status.health() == Health::Switching)
+    {
+        let [old, new] = sets.each_ref().map(|ids| {
+            let is_up =
+                |it: &&NodeReport| it.can_vote() && it.id.is_some_and(|id| ids.contains(&id));
+            format!("{} ({} up)", join_ids(ids), status.nodes.iter().filter(is_up).count())
+        });
+        return format!("switching from {old} to {new}");
+    }
     let voters = status.voters().count();
     let up = status.voters().filter(|node| node.can_vote()).count();
     let more = if up == voters { "" } else { "more " };
@@ -169,6 +192,9 @@ fn row(status: &ClusterStatus, report: &NodeReport, newest: u64) -> (Emphasis, V
     let problems = root_problems(status, report);
     let (emphasis, role, behind) = match &report.status {
         Err(_) if report.is_up() => (Emphasis::None, "up", "-".to_owned()),
+        Err(_) if report.contact == Contact::Superseded => {
+            (Emphasis::Alarm, "superseded", "-".to_owned())
+        }
         Err(_) if is_misaddressed(report) => (Emphasis::Alarm, "cut off", "-".to_owned()),
         Err(_) if report.client_addr.is_empty() => (Emphasis::Alarm, "unstarted", "-".to_owned()),
         Err(_) => (Emphasis::Alarm, "down", "-".to_owned()),

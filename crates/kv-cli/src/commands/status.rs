@@ -121,6 +121,7 @@ fn node_document(status: &ClusterStatus, report: &NodeReport, lags: &Lags) -> Ob
     let object = report.name.iter().fold(object, |object, name| object.with("name", name.as_str()));
     let object = match report.contact {
         Contact::Relayed { via } | Contact::Connected { via } => object.with("via", via),
+        Contact::Superseded => object.with("superseded", true),
         Contact::Direct | Contact::Misaddressed | Contact::None => object,
     };
     let node = match &report.status {
@@ -138,7 +139,7 @@ fn node_document(status: &ClusterStatus, report: &NodeReport, lags: &Lags) -> Ob
     let object = object
         .with("peer_addr", report.peer_addr.clone())
         .with("reachable", true)
-        .with("voter", node.voter)
+        .with("voter", report.voter)
         .with("role", role(node.role))
         .with("term", node.term)
         .with("last_index", node.last_index)
@@ -156,6 +157,8 @@ fn node_document(status: &ClusterStatus, report: &NodeReport, lags: &Lags) -> Ob
         .with("forwarded", node.forwarded)
         .with_list("peers", peers)
         .with("healthy", status.is_node_healthy(report));
+    let priority = report.details.priority;
+    let object = if priority > 0 { object.with("priority", priority) } else { object };
     match lags.get(&node.id) {
         Some(lag) => object.with("lag_revisions", lag.revisions).with("lag_ms", lag.millis),
         None => object,
@@ -193,7 +196,10 @@ fn row(status: &ClusterStatus, report: &NodeReport) -> Vec<String> {
     match &report.status {
         Ok(node) => row.extend(node_cells(status, node)),
         Err(error) => {
-            row.push(format!("unreachable: {}", escape(error.as_bytes())));
+            row.push(match report.contact == Contact::Superseded {
+                true => "superseded".to_owned(),
+                false => format!("unreachable: {}", escape(error.as_bytes())),
+            });
             row.resize(HEADER.len(), "-".to_owned());
         }
     }
@@ -246,6 +252,7 @@ fn print_plain(output: &mut Output, status: &ClusterStatus) -> Result<(), Failur
 const fn condition(health: Health) -> &'static str {
     match health {
         Health::Unknown => "unknown",
+        Health::Switching => "switching",
         Health::NoQuorum => "no_quorum",
         Health::NoLeader => "no_leader",
         Health::Stalled => "stalled",

@@ -3,6 +3,7 @@
 use std::io::{self, Read as _};
 use std::path::PathBuf;
 
+use kv_client_core::internals::as_put;
 use kv_client_core::{
     all,
     transaction::{
@@ -46,6 +47,15 @@ pub(crate) async fn txn(global: &Global, file: Option<PathBuf>) -> Result<(), Fa
     let Parsed { when, then, otherwise, in_order } = parsed
         .and_then(not_empty)
         .map_err(|error| Failure::usage(format!("transaction: {error}"), HELP))?;
+    let is_object = |it: &&Operation| {
+        as_put(it).is_some_and(|(key, value)| kv_kubernetes::is_object(key, value))
+    };
+    if [&then, &otherwise].iter().any(|branch| branch.iter().filter(is_object).count() > 1) {
+        return Err(Failure::usage(
+            "transaction: several objects of Kubernetes would share a revision, so its controllers could miss some",
+            "write them with `kvctl import`, or one by one",
+        ));
+    }
     let transaction = client(global)?.txn().when(when).then(then).otherwise(otherwise);
     let transaction = if in_order { transaction.in_order() } else { transaction };
     let done = transaction.commit().await.map_err(Failure::Write)?;

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use kv_jsonl::Fields;
 
 use super::input::{Input, shell_name};
-use super::json::ENTRY_FIELDS;
+use super::json::{ENTRY_FIELDS, LOST_ACCESS};
 use super::scanner::Scanner;
 use super::sink::Stop;
 use super::{comments, csv, map, to_yaml};
@@ -139,7 +139,8 @@ fn is_map(head: &[u8]) -> bool {
     // The head may end anywhere, so errors are expected.
     let ended = scanner.object(|scanner, name| {
         has_fields = true;
-        is_entry |= ENTRY_FIELDS.iter().any(|it| it.eq_ignore_ascii_case(name));
+        is_entry |=
+            name == LOST_ACCESS || ENTRY_FIELDS.iter().any(|it| it.eq_ignore_ascii_case(name));
         scanner.value().map(drop)
     });
     let is_single = match ended {

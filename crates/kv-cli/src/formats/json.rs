@@ -18,7 +18,7 @@ use kv_jsonl::{
 use serde_json::Value;
 
 use super::scanner::Scanner;
-use super::sink::{Entry, Invalid, Item, Place, Sink, Stop, UNKNOWN_LEASE, lease_id};
+use super::sink::{Entry, Invalid, Item, Lost, Place, Sink, Stop, UNKNOWN_LEASE, lease_id};
 
 /// The fields that hold an entry's key and value.
 pub(super) const ENTRY_FIELDS: [&str; 4] = ["key", "key_base64", "value", "value_base64"];
@@ -26,6 +26,10 @@ pub(super) const ENTRY_FIELDS: [&str; 4] = ["key", "key_base64", "value", "value
 pub(super) const REVISION_FIELDS: [&str; 3] = ["create_revision", "mod_revision", "version"];
 /// Their counterparts in Consul.
 const INDEX_FIELDS: [&str; 3] = ["CreateIndex", "ModifyIndex", "LockIndex"];
+
+/// The fields of `members lost-writes`: the last revision that the takeover has kept, and the description of a change that has no key.
+pub(crate) const LOST_AFTER: &str = "lost_after";
+pub(crate) const LOST_ACCESS: &str = "lost_access";
 
 /// The meaning of an entry's fields.
 #[derive(Clone, Copy, Debug)]
@@ -125,6 +129,9 @@ fn entry(text: &[u8], place: Place, dialect: Dialect, sink: &mut Sink<'_>) -> Re
         }
         Err(reason) => return sink.entry(place, Err(reason.into())),
     };
+    if let Ok(Some(change)) = fields.text(LOST_ACCESS) {
+        return sink.item(Item::LostAccess(place, change));
+    }
     if matches!(dialect, Dialect::Own { .. })
         && let Some(entry) = deletion(&mut fields)
     {
@@ -167,6 +174,7 @@ fn deletion(fields: &mut Fields) -> Option<Result<Entry, Invalid>> {
             value: Bytes::new(),
             lease: lease.unwrap_or(0),
             revision: revision(fields),
+            lost: lost(fields)?,
         })
     })
 }
@@ -192,11 +200,16 @@ fn own(fields: &mut Fields, text: &[u8], json_values: bool) -> Result<Entry, Inv
             }
         })?
     };
-    Ok(Entry { key, value, lease: lease(fields), revision: revision(fields) })
+    Ok(Entry { key, value, lease: lease(fields), revision: revision(fields), lost: lost(fields)? })
 }
 
 fn revision(fields: &Fields) -> Option<u64> {
     fields.get("mod_revision")?.as_u64()
+}
+
+fn lost(fields: &mut Fields) -> Result<Option<Lost>, String> {
+    let created = fields.get("create_revision").and_then(Value::as_u64);
+    Ok(fields.number(LOST_AFTER)?.map(|after| Lost { after, created }))
 }
 
 /// Takes the id of a lease, which is a string where JSON would round it.
@@ -231,13 +244,19 @@ fn consul(fields: &mut Fields) -> Result<Entry, Invalid> {
         decode(value, &fields.required(value, Fields::text)?)?
     };
     let has_session = fields.text("Session")?.is_some_and(|session| !session.is_empty());
-    Ok(Entry { key, value, lease: if has_session { UNKNOWN_LEASE } else { 0 }, revision: None })
+    Ok(Entry {
+        key,
+        value,
+        lease: if has_session { UNKNOWN_LEASE } else { 0 },
+        revision: None,
+        lost: None,
+    })
 }
 
 fn etcd(fields: &mut Fields) -> Result<Entry, Invalid> {
     let key = decode("key", &fields.required("key", Fields::text)?)?;
     let value = decode("value", &fields.text("value")?.unwrap_or_default())?;
-    Ok(Entry { key, value, lease: lease(fields), revision: None })
+    Ok(Entry { key, value, lease: lease(fields), revision: None, lost: None })
 }
 
 fn decode(name: &str, text: &str) -> Result<Bytes, Invalid> {

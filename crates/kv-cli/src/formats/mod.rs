@@ -32,10 +32,11 @@ use std::path::{Path, PathBuf};
 use clap::Parser;
 
 use self::input::Input;
+pub(crate) use self::json::{LOST_ACCESS, LOST_AFTER};
 pub(crate) use self::layout::{LAYOUT_FIX, layout};
 pub(crate) use self::map::EMPTY_MAP_FIX;
 use self::sink::Sink;
-pub(crate) use self::sink::{Collection, Entry, Item, Place, Stop};
+pub(crate) use self::sink::{Collection, Entry, Item, Lost, Place, Stop};
 use crate::args::{FileFormat, Reading};
 
 /// The arguments of `import` that determine how a file is read.

@@ -56,6 +56,16 @@ pub(crate) struct Entry {
     pub(crate) lease: u64,
     /// The revision of the change, if the file may be a stream of changes.
     pub(crate) revision: Option<u64>,
+    pub(crate) lost: Option<Lost>,
+}
+
+/// The origin of a change that a takeover has lost.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Lost {
+    /// The last revision that the takeover has kept.
+    pub(crate) after: u64,
+    /// The revision at which the key was created, if the file has it.
+    pub(crate) created: Option<u64>,
 }
 
 /// Why an entry is invalid.
@@ -98,6 +108,8 @@ pub(crate) enum Item {
     Collection(Place, Bytes, Collection),
     /// A key to delete. The value is empty.
     Deletion(Place, Entry),
+    /// The description of a change to users, roles or limits that a takeover has lost.
+    LostAccess(Place, String),
     /// An invalid entry. Reading can continue after it.
     Invalid {
         place: Place,

@@ -9,14 +9,10 @@ use kv_net::IncomingBody;
 use kv_service::BodyMemory;
 use kv_service::{MemoryBudget, Operation};
 use kv_state::access::{Keys, Need};
-use kv_types::{Condition, Fault, Growing, Response, Update, WriteOperation, WriteRequest};
+use kv_types::{Condition, Fault, Growing, Update, WriteOperation};
 use serde_json::json;
 
-use super::{
-    folder, operations,
-    store::{Store, unexpected_response},
-    undo, upload,
-};
+use super::{folder, operations, store::Store, undo, upload};
 use crate::{
     guard,
     query::Query,
@@ -44,31 +40,17 @@ pub(super) async fn handle(
     let (head, body) = request.into_parts();
     let query = Query::of(&head.uri);
     let mut memory = upload::memory();
-    let operation = match head.uri.path() {
+    let writes = match head.uri.path() {
         "/api/client" => return operations::disconnect(&store, query).await,
-        "/api/keys" => WriteOperation::Transaction(folder::deletion(query)?),
-        "/api/undo" => match undo::transaction(&mut store, query).await? {
-            Some(transaction) => WriteOperation::Transaction(transaction),
-            None => return Ok(conflict()),
-        },
+        "/api/keys" => folder::deletion(&mut store, query).await?,
+        "/api/undo" => undo::writes(&mut store, query).await?,
         _ => {
             let value = (head.method == Method::PUT).then_some(body);
-            write_of_key(&store, query, value, &mut memory).await?
+            Some(write_of_key(&store, query, value, &mut memory).await?.into())
         }
     };
-    let response =
-        store.call(kv_types::Request::Write(WriteRequest { tag: None, operation })).await?;
-    #[expect(clippy::wildcard_enum_match_arm, reason = "these writes have no other responses")]
-    let written = match response {
-        Response::Written { revision, .. } | Response::Deleted { revision, .. } => Some(revision),
-        Response::Transaction { revision, result } => {
-            let is_void = matches!(*result.results, [Response::Deleted { count: 0, .. }]);
-            (result.succeeded && !is_void).then_some(revision)
-        }
-        Response::Refused { .. } => None,
-        _ => return Err(unexpected_response()),
-    };
-    Ok(match written {
+    let Some(writes) = writes else { return Ok(conflict()) };
+    Ok(match writes.commit(&store).await? {
         Some(revision) => reply(StatusCode::OK, JSON, json!({ "revision": revision }).to_string()),
         None => conflict(),
     })

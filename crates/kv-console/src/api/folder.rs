@@ -1,15 +1,18 @@
 //! A prefix as a whole: its space, its export and its deletion.
 
 use bytes::Bytes;
+use kv_state::access::{Keys, Need};
 use kv_types::{
     AdminRequest, AdminResponse, Check, Compare, CompareKeys, Fault, Growing, KeyRange, KeyValue,
     Projection, Relation, SpaceRequest, SpaceSum, Transaction, TransactionOperation,
+    WriteOperation,
 };
 use serde_json::{Map, Value, json};
 
 use super::{
     base64,
     store::{Cursor, Store, unexpected_response},
+    writes::{OBJECTS_MAX, Writes, guarded},
 };
 use crate::query::Query;
 
@@ -84,19 +87,59 @@ fn exported(item: &KeyValue) -> Value {
     fields.into()
 }
 
-/// Returns the transaction that deletes the keys with `prefix`, unless one was written after `revision`.
-pub(super) fn deletion(query: Query<'_>) -> Result<Transaction, Fault> {
+/// Returns the deletion of the keys with `prefix`, which fails if one was written after `revision`, or `None` if that is known.
+pub(super) async fn deletion(
+    store: &mut Store<'_>,
+    query: Query<'_>,
+) -> Result<Option<Writes>, Fault> {
     let prefix = query.bytes("prefix")?;
     // Otherwise deleting `test` would also delete `test2/`.
     if !prefix.ends_with(b"/") {
         let reason = "only a folder can be deleted, and its path ends with a slash".to_owned();
         return Err(Fault::BadInput { reason });
     }
-    let (range, seen) = (KeyRange::prefix(prefix), query.required_number("revision")?);
-    let check = Check::ModRevision(Relation::Less, seen.saturating_add(1));
-    Ok(Transaction {
+    let seen = query.required_number("revision")?;
+    if let Some(items) = objects_in(store, &prefix).await? {
+        let (mut writes, is_unchanged) =
+            (Writes::default(), items.iter().all(|it| it.mod_revision <= seen));
+        items
+            .into_iter()
+            .for_each(|it| writes.objects.delete(guarded(it.key, it.mod_revision, None, 0)));
+        return Ok(is_unchanged.then_some(writes));
+    }
+    let (range, check) =
+        (KeyRange::prefix(prefix), Check::ModRevision(Relation::Less, seen.saturating_add(1)));
+    let transaction = Transaction {
         when: vec![Compare { keys: CompareKeys::Range(range.clone()), check }],
         then: vec![TransactionOperation::DeleteRange { range }],
         otherwise: Vec::new(),
-    })
+    };
+    Ok(Some(WriteOperation::Transaction(transaction).into()))
+}
+
+/// Returns the keys of a folder, without their values, if the first one is an object of Kubernetes.
+async fn objects_in(store: &mut Store<'_>, prefix: &Bytes) -> Result<Option<Vec<KeyValue>>, Fault> {
+    // Without all permissions, the one transaction is refused as a whole.
+    let range = KeyRange::prefix(prefix.clone());
+    let may_use = [Need::Read, Need::Write]
+        .iter()
+        .all(|need| store.service.permits(store.ctx, need(Keys::Range(&range))));
+    if !prefix.starts_with(b"/") || !may_use {
+        return Ok(None);
+    }
+    let first = Cursor::new(store, prefix, b"")?.next_page(store, 1, Projection::KeyValues).await?;
+    if !first.iter().flatten().any(|it| kv_kubernetes::is_object(&it.key, &it.value)) {
+        return Ok(None);
+    }
+    let (mut cursor, mut items) = (Cursor::new(store, prefix, b"")?, Vec::new());
+    while let Some(page) = cursor.next_page(store, OBJECTS_MAX + 1, Projection::KeysOnly).await? {
+        items.extend(page);
+        if items.len() > OBJECTS_MAX {
+            let reason = format!(
+                "the console deletes up to {OBJECTS_MAX} objects of Kubernetes: use kubectl, or `kvctl del`"
+            );
+            return Err(Fault::BadInput { reason });
+        }
+    }
+    Ok(Some(items))
 }

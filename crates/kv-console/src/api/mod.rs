@@ -17,6 +17,7 @@ mod splits;
 mod store;
 mod undo;
 mod upload;
+mod writes;
 mod yaml;
 
 use std::sync::Arc;

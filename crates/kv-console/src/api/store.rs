@@ -61,7 +61,7 @@ impl<'a> Store<'a> {
     /// Returns the parts of a prefix that the visitor may read, or the denial if there are none.
     pub(super) fn readable_in(&self, prefix: &Bytes) -> Result<Vec<KeyRange>, Fault> {
         let range = KeyRange::prefix(prefix.clone());
-        let parts = self.readable().into_iter().map(|readable| intersect(&readable, &range));
+        let parts = self.readable().into_iter().map(|readable| readable.intersection(&range));
         let parts: Vec<_> = parts.filter(|part| !part.is_empty()).collect();
         if parts.is_empty() {
             let need = Need::Read(Keys::Range(&range));
@@ -248,11 +248,6 @@ fn merge(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
         touches
     });
     ranges
-}
-
-fn intersect(a: &KeyRange, b: &KeyRange) -> KeyRange {
-    let end = a.end.iter().chain(&b.end).min().cloned();
-    KeyRange { start: (&a.start).max(&b.start).clone(), end }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Undoes the changes to a `key`, or to a `prefix`, in the revisions from `after`, exclusive, to `upto`.
 //!
-//! The preview and the edit both plan as of one revision, so the edit does what was shown. It is one transaction, which fails if
-//! one of its keys has changed since. `kvctl revert` handles what does not fit.
+//! The preview and the edit both plan as of one revision, so the edit does what was shown. Its [`Writes`] fail if
+//! their keys have changed since. `kvctl revert` handles what does not fit.
 //!
 //! Each of these needs its own parameter:
 //!
@@ -14,16 +14,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kv_types::revert::{self, Action, Verdict};
-use kv_types::{
-    Change, Check, Compare, CompareKeys, Fault, KeyRange, KeyValue, Relation, Transaction,
-    TransactionOperation,
-};
+use kv_types::{Change, Fault, KeyRange, KeyValue, Transaction, WriteOperation};
 use serde_json::{Value, json};
 
 use super::{
     base64, lease_id, leases,
     splits::{self, Split},
     store::Store,
+    writes::{Writes, guarded},
 };
 use crate::query::Query;
 
@@ -66,6 +64,10 @@ struct Step {
     value: Option<Bytes>,
     /// The lease to attach the value to, or 0.
     lease: u64,
+    /// The revision at which the key of the value was created.
+    created: u64,
+    /// Whether the key is an object of Kubernetes now.
+    is_object: bool,
 }
 
 /// Lists the writes. The period may instead start at `unix_ms`, and by default ends now.
@@ -93,12 +95,12 @@ pub(super) async fn preview(store: &mut Store<'_>, query: Query<'_>) -> Result<V
     }))
 }
 
-/// Returns the transaction that the preview at `revision` has shown. Returns `None` if it does not have as many `steps`, because a
+/// Returns the writes that the preview at `revision` has shown. Returns `None` if there are not as many `steps`, because a
 /// lease has ended since.
-pub(super) async fn transaction(
+pub(super) async fn writes(
     store: &mut Store<'_>,
     query: Query<'_>,
-) -> Result<Option<Transaction>, Fault> {
+) -> Result<Option<Writes>, Fault> {
     let period = [query.required_number("after")?, query.required_number("upto")?];
     let revision = query.required_number("revision")?;
     store.refresh().await?;
@@ -112,8 +114,24 @@ pub(super) async fn transaction(
     if !query.flag("partial") && plan.split(store).await?.is_some() {
         return Err(refusal("this may undo only a part of a transaction: pass `partial=yes`"));
     }
-    let (when, then) = plan.steps.into_iter().map(Step::into_operation).unzip();
-    Ok(Some(Transaction { when, then, otherwise: Vec::new() }))
+    let (mut writes, mut others) = (Writes::default(), Vec::new());
+    for Step { key, seen, value, lease, created, is_object, .. } in plan.steps {
+        let write = guarded(key.clone(), seen, value.clone(), lease);
+        match value {
+            Some(value) => {
+                let other = writes.objects.put(&key, &value, created, seen > 0, write);
+                others.extend(other.map_err(|error| refusal(&error.to_string()))?);
+            }
+            None if is_object => writes.objects.delete(write),
+            None => others.push(write),
+        }
+    }
+    if !others.is_empty() {
+        let (when, then) = others.into_iter().unzip();
+        writes.together =
+            Some(WriteOperation::Transaction(Transaction { when, then, otherwise: Vec::new() }));
+    }
+    Ok(Some(writes))
 }
 
 impl Plan {
@@ -141,6 +159,9 @@ impl Plan {
             let Some((action, lease)) = plan.decide(store, query, &key, versions).await? else {
                 continue;
             };
+            let created = then.as_ref().map_or(0, |it| it.create_revision);
+            let is_object =
+                now.as_ref().is_some_and(|it| kv_kubernetes::is_object(&key, &it.value));
             let value = then.map(|it| it.value);
             bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
             // A single value may be as large as the store allows.
@@ -149,7 +170,15 @@ impl Plan {
             }
             revisions.extend(changes);
             plan.undone.insert(key.clone());
-            plan.steps.push(Step { key, action, seen: revision_of(&now), value, lease });
+            plan.steps.push(Step {
+                key,
+                action,
+                seen: revision_of(&now),
+                value,
+                lease,
+                created,
+                is_object,
+            });
         }
         plan.revisions = is_complete.then_some(revisions);
         Ok(plan)
@@ -216,19 +245,6 @@ impl Plan {
             Some(revisions) => splits::find(store, revisions, stays).await,
             None => Ok((!self.steps.is_empty()).then_some(Split::Possible)),
         }
-    }
-}
-
-impl Step {
-    fn into_operation(self) -> (Compare, TransactionOperation) {
-        let Self { key, seen, value, lease, .. } = self;
-        let check = Check::ModRevision(Relation::Equal, seen);
-        let compare = Compare { keys: CompareKeys::One(key.clone()), check };
-        let write = match value {
-            Some(value) => TransactionOperation::Put { key, value, lease, return_previous: false },
-            None => TransactionOperation::Delete { key, return_previous: false },
-        };
-        (compare, write)
     }
 }
 

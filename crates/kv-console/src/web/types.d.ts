@@ -154,6 +154,7 @@ declare namespace Api {
     address: string;
     is_voter: boolean;
     is_up: boolean;
+    is_superseded: boolean;
     view: NodeSummary | null;
     error: string;
     restart: { is_safe: boolean; reason: string };

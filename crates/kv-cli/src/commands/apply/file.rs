@@ -170,6 +170,13 @@ fn read(path: &Path, args: &Apply, [entries, collections]: &mut [Size; 2]) -> Re
     let reader = Lines::open(path).map_err(Stop::Io)?.into_reader();
     formats::read(reader, path, &options, &mut |item| {
         match item {
+            Item::Entry(place, Entry { lost: Some(_), .. }) | Item::LostAccess(place, _) => {
+                return Err(Stop::at_place(
+                    place,
+                    "this is a list of lost writes",
+                    "use `kvctl import`, which keeps newer writes",
+                ));
+            }
             Item::Entry(place, Entry { key, value, lease, .. }) => {
                 entries.add(&key, &value).map_err(|reason| stop(Some(place), reason, SPLIT))?;
                 if is_skipped(&key, lease, false) {

@@ -205,6 +205,19 @@ impl Plan {
                     SPLIT_HINT,
                 )));
             }
+            if value
+                .iter()
+                .chain(current.map(|it| &it.value))
+                .any(|it| kv_kubernetes::is_object(key, it))
+            {
+                return Err(Failure::usage(
+                    format!(
+                        "\"{}\" is an object of Kubernetes, which must not share its revision with others",
+                        cell(key)
+                    ),
+                    "nothing was applied; use kubectl, or `kvctl import`, which writes such objects one by one",
+                ));
+            }
             preview.push(action, key, current, value.as_deref().map(|value| (value, 0)))?;
         }
         // A copy, since a stored key shares its buffer with many values.

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use kv_backup::{
-    continuous::{Catalog, Destination, Rebuilt, Restores, Target, rebuild, time_text},
+    continuous::{Catalog, Destination, Rebuilt, Restores, Target, Users, rebuild, time_text},
     snapshot::Totals,
 };
 use kv_jsonl::{Object, lines::is_standard};
@@ -15,7 +15,7 @@ use crate::failure::Failure;
 use crate::output::{Output, narrate};
 use crate::progress::terminal;
 use crate::{
-    args::{BackupRestore, Format, Global},
+    args::{BackupRestore, Format, Global, RestoreOptions},
     time::When,
 };
 
@@ -33,7 +33,11 @@ pub(super) async fn restore(global: &Global, args: BackupRestore) -> Result<(), 
     }
     let catalog = Catalog::read_existing(&from).await?;
     let target = Target::from(args.to.map(When::here));
-    let rebuilt = rebuild(&from, &catalog, target).await?;
+    let RestoreOptions { keys, prefixes, all, skip_users, .. } = &args.options;
+    let is_keys_only = *skip_users || *all || !keys.is_empty() || !prefixes.is_empty();
+    let users =
+        if args.earlier_users || is_keys_only { Users::Earlier } else { Users::WithoutWithdrawn };
+    let rebuilt = rebuild(&from, &catalog, target, users).await?;
     let revision = rebuilt.head.revision;
     narrate(&format!("rebuilt revision {revision}, as of {}", time_text(rebuilt.time_ms)));
     if let Some(file) = &args.save {

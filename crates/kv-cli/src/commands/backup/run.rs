@@ -48,6 +48,7 @@ pub(super) async fn run(global: &Global, args: BackupRun) -> Result<(), Failure>
             interval,
             timeout,
             incarnation,
+            skips_users: args.skip_users,
         })
     };
     if args.once {
@@ -109,9 +110,16 @@ async fn resolve(
 }
 
 async fn open(args: &BackupRun, slot: &Slot) -> Result<Destination, BackupError> {
-    let opened = args.recipients.keys().and_then(|keys| {
-        Ok(Destination::open_or_create(&args.destination, terminal())?.with_keys(keys))
-    });
+    let open = async {
+        let keys = args.recipients.keys()?;
+        let destination =
+            Destination::open_or_create(&args.destination, terminal())?.with_keys(keys);
+        if !args.no_encryption {
+            destination.refuse_new_plaintext().await?;
+        }
+        Ok(destination)
+    };
+    let opened = open.await;
     // A mistake on the command line concerns the cluster only if nobody will see the exit code.
     if let Err(failure) = &opened
         && (args.keep_trying || !matches!(failure, BackupError::Usage { .. }))

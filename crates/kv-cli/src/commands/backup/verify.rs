@@ -23,13 +23,24 @@ pub(super) async fn verify(global: &Global, args: &BackupVerify) -> Result<(), F
     let started = SystemTime::now();
     let from = Destination::open(&args.destination, terminal())?.with_keys(args.identities.keys()?);
     let report = continuous::verify(&from).await?;
-    let (gaps, age) = (gaps(&report), args.max_age.and_then(|max| too_old(&report, started, max)));
-    let mut problems: Vec<&str> = report.problems.iter().map(|(_, it)| it.as_str()).collect();
-    problems.extend(gaps.iter().filter(|_| args.no_gaps).chain(&age).map(String::as_str));
+    let age = args.max_age.or(report.age_max).and_then(|max| too_old(&report, started, max));
+    let missed = report
+        .has_missed_takeover
+        .then(|| "the backup has missed a takeover, and has none of the writes since".to_owned());
+    let tail = report.problems.is_empty() && !report.covers_newest();
+    let tail = tail.then(|| "the newest changes follow a gap, and have no snapshot yet".to_owned());
+    let (gaps, mut problems) =
+        (gaps(&report), Vec::from_iter(report.problems.iter().map(|(_, it)| it.as_str())));
+    problems.extend(
+        gaps.iter()
+            .filter(|_| !args.allow_gaps)
+            .chain(&tail)
+            .chain(&missed)
+            .chain(&age)
+            .map(String::as_str),
+    );
     print(&report, &problems, &mut output)?;
-    for gap in gaps.iter().filter(|_| !args.no_gaps) {
-        Warning::ToleratedGap.print(gap);
-    }
+    gaps.iter().filter(|_| args.allow_gaps).for_each(|gap| narrate(gap));
     for (first, last) in &report.untimed {
         Warning::IncompleteHistory.print(format!(
             "revisions {first} to {last} have no times, so only their numbers select them"
@@ -48,6 +59,20 @@ pub(super) async fn verify(global: &Global, args: &BackupVerify) -> Result<(), F
                 "hint: to make the current state restorable, verify the backup with credentials that can write to it"
             }
         });
+    }
+    if !gaps.is_empty() && !args.allow_gaps {
+        narrate(
+            "hint: the listed periods can be restored; once the cause is fixed, pass --allow-gaps until the gap has expired",
+        );
+    }
+    if missed.is_some() {
+        narrate(
+            "hint: run `kvctl backup run` on a node that has taken over, with this destination",
+        );
+    } else if age.is_some() {
+        narrate(
+            "hint: the listed periods can be restored; check `kvctl backup run`, or pass a longer --max-age",
+        );
     }
     if !problems.is_empty() {
         return Err(Failure::Problem);
@@ -78,13 +103,10 @@ fn gaps(report: &Report) -> Vec<String> {
                 .zip(pair[1].incarnation)
                 .is_none_or(|(before, after)| before == after)
     };
-    let between = report.periods.windows(2).filter(is_gap).map(|pair| {
+    let describe = |pair: &[Period]| {
         format!("there is a gap between revisions {} and {}", pair[0].last, pair[1].first)
-    });
-    let after = report.problems.is_empty() && !report.covers_newest();
-    let after =
-        after.then(|| "the newest changes follow a gap, and have no snapshot yet".to_owned());
-    between.chain(after).collect()
+    };
+    report.periods.windows(2).filter(is_gap).map(describe).collect()
 }
 
 /// Returns the problem if the backup is not known to be younger than `max_age`.

@@ -14,7 +14,9 @@ use kv_client_core::{ClusterStatus, NodeReport, internals::Contact};
 use kv_jsonl::Object;
 use kv_types::{
     BackupMode, BackupStatus, Limit, LimitUse, NodeDescription, NodeReply, Role, Survey,
-    health::Health, merge_events,
+    health::{Health, SWITCHING_ADVICE},
+    merge_events,
+    takeover::{SUPERSEDED, SUPERSEDED_ADVICE},
 };
 use tokio::time::timeout;
 
@@ -68,7 +70,8 @@ pub(crate) async fn doctor(global: &Global, bundle: Option<PathBuf>) -> Result<(
     let mut output = Output::new(global.output)?;
     let kv = builder(global).discover(true).connect_lazily().map_err(Failure::Read)?;
     let mut status = super::status::report(&kv).await?;
-    let is_unsettled = matches!(status.health(), Health::Unknown | Health::NoLeader);
+    let is_unsettled =
+        matches!(status.health(), Health::Unknown | Health::Switching | Health::NoLeader);
     // Over an admin socket, the details of the other nodes are relayed, and may have been late.
     let is_partial = status.nodes.iter().any(NodeReport::is_redacted)
         && status.nodes.iter().any(|node| node.is_reachable() && !node.is_redacted());
@@ -90,7 +93,7 @@ pub(crate) async fn doctor(global: &Global, bundle: Option<PathBuf>) -> Result<(
     }
     let mut findings = examine(&status, index);
     if status.anyone_answered() {
-        let has_leader = status.health() != Health::NoLeader;
+        let has_leader = !matches!(status.health(), Health::Switching | Health::NoLeader);
         let (backups, limits, events) = tokio::join!(
             OptionFuture::from(has_leader.then(|| timeout(SETTLE_TIME, kv.backups()))),
             OptionFuture::from(has_leader.then(|| timeout(SURVEY_TIME, kv.limit_usage()))),
@@ -180,6 +183,7 @@ fn examine(status: &ClusterStatus, index: u64) -> Vec<Finding> {
     }
     found.extend(examine_client_addresses(status));
     found.extend(examine_voters(status));
+    found.extend(examine_priorities(status));
     found.extend(compare_settings(status));
     found.extend(compare_clocks(status));
     found.extend(examine_certificates(status));
@@ -212,6 +216,7 @@ fn examine_health(status: &ClusterStatus) -> Option<Finding> {
             let what = "too few nodes report to tell whether the cluster has a quorum";
             Finding::problem(what, "give the addresses of more nodes with --endpoints")
         }),
+        Health::Switching => outage(SWITCHING_ADVICE),
         // If one node has moved, the silent ones may have moved with it.
         Health::NoQuorum if is_any_moved || running.count() >= status.rules().quorum_size() => {
             outage(
@@ -305,6 +310,10 @@ fn split_fix<'a>(sentence: &'a str, otherwise: &'a str) -> (&'a str, &'a str) {
 fn examine_node(status: &ClusterStatus, report: &NodeReport) -> Vec<Finding> {
     let problems = overview::root_problems(status, report);
     let address = escape(report.client_addr.as_bytes());
+    if report.contact == Contact::Superseded {
+        let node = report.id.map_or(address, |id| format!("node {id}"));
+        return vec![Finding::problem(format!("{node} is {SUPERSEDED}"), SUPERSEDED_ADVICE)];
+    }
     let Some(id) = report.id else {
         let fix = "check the addresses: --endpoints, KVCTL_ENDPOINTS";
         let what = |problem: String| format!("{address}: {problem}");
@@ -326,19 +335,16 @@ fn examine_node(status: &ClusterStatus, report: &NodeReport) -> Vec<Finding> {
     if report.contact == Contact::None {
         let reason = problems.join("; ");
         let what = format!("node {id}{name} at {address} does not answer: {reason}");
-        let fix = if status.health() == Health::NoQuorum {
+        let fix = if matches!(status.health(), Health::Switching | Health::NoQuorum) {
             "start it, unless it is running and waits for the others; no member can be replaced without a quorum".to_owned()
+        } else if report.voter == Some(false) {
+            "start it with its data, which may be needed after a takeover; docs/operate/nodes.md says how to replace a lost disk".to_owned()
         } else if report.name.is_some() {
             "start it, on an empty directory if its data is lost: it then rejoins, or logs how to add it".to_owned()
         } else {
             format!("start it, or replace it: kvctl members add, kvctl members replace {id} NEW")
         };
-        let caveat = if report.voter == Some(false) {
-            "; but if it is superseded, keep its data, and see docs/operate/sites.md"
-        } else {
-            ""
-        };
-        return vec![Finding::problem(what, fix + caveat)];
+        return vec![Finding::problem(what, fix)];
     }
     // These messages include their own fix.
     let reported = problems.into_iter().map(|problem| {
@@ -421,6 +427,7 @@ fn examine_slot(backup: &BackupStatus, now_ms: u64) -> Option<Finding> {
 fn examine_voters(status: &ClusterStatus) -> Option<Finding> {
     let voters = status.voters().count();
     match voters {
+        _ if status.rules().switching().is_some() => None,
         2 => {
             let what = "there are two voters, and both are needed: one failure stops all writes";
             Some(Finding::problem(what, "add a third: kvctl members add"))
@@ -436,6 +443,19 @@ fn examine_voters(status: &ClusterStatus) -> Option<Finding> {
         }
         _ => None,
     }
+}
+
+/// Reports a voter that is preferred to the leader.
+fn examine_priorities(status: &ClusterStatus) -> Option<Finding> {
+    let leader = status
+        .nodes
+        .iter()
+        .find(|it| it.id.is_some() && it.id == status.leader && !it.is_redacted())?;
+    let preferred = status.voters().max_by_key(|it| it.details.priority)?;
+    let what = format!("node {} has a higher priority than the leader", preferred.id?);
+    let fix = "it takes over once it has been healthy for a while, and waits longer after each failed attempt; to end that wait, \
+               set its priority to 0 for a few seconds";
+    (preferred.details.priority > leader.details.priority).then(|| Finding::advice(what, fix))
 }
 
 /// Groups the nodes by value. Returns `None` if they all agree.

@@ -1,7 +1,7 @@
 //! `revert --namespace` and `--crd`: finds the revisions in which Kubernetes has deleted an object and its contents.
 
 use kv_client_core::only;
-use kv_kubernetes::{Deletion, is_being_deleted};
+use kv_kubernetes::{DEFAULT_ROOT, Deletion, is_being_deleted};
 use kv_types::Change;
 
 use super::plan::Period;
@@ -11,12 +11,9 @@ use crate::failure::Failure;
 use crate::output::{escape, narrate};
 use crate::progress::Progress;
 
-/// The API server's default for `--etcd-prefix`.
-const ROOT: &[u8] = b"/registry";
-
 /// Returns the deletion that the arguments name, if any.
 pub(super) fn deletion(args: &Revert) -> Result<Option<Deletion>, Failure> {
-    let root = args.prefix.as_ref().map_or(ROOT, |it| &it.0);
+    let root = args.prefix.as_ref().map_or(DEFAULT_ROOT.as_bytes(), |it| &it.0);
     let Some(name) = &args.crd else {
         return Ok(args.namespace.as_ref().map(|name| Deletion::namespace(root, name)));
     };
@@ -33,11 +30,11 @@ pub(super) fn deletion(args: &Revert) -> Result<Option<Deletion>, Failure> {
 pub(super) async fn period(history: &History, deletion: &Deletion) -> Result<Period, Failure> {
     let (range, name) = (only(deletion.key()), escape(deletion.key()));
     let (oldest, seen) = (history.oldest_without_gap(&range).await?, history.newest().await?);
-    let (mut begun, mut ended, mut is_encrypted) = (None, None, false);
+    let (mut begun, mut ended, mut is_unreadable) = (None, None, false);
     let follow = |Change { revision, now, .. }, _stamp| {
         match now.map(|it| is_being_deleted(&it.value)) {
             Some(Some(true)) => begun = begun.or(Some(revision)),
-            Some(readable) => (begun, is_encrypted) = (None, readable.is_none()),
+            Some(readable) => (begun, is_unreadable) = (None, readable.is_none()),
             None => ended = Some((begun.take().unwrap_or(revision) - 1, revision)),
         }
         Ok(())
@@ -54,7 +51,7 @@ pub(super) async fn period(history: &History, deletion: &Deletion) -> Result<Per
         return Err(Failure::refused(what, earlier));
     };
     let before = history.values(&[(deletion.key(), after)]).await?.get(0)?;
-    match before.and_then(|it| is_being_deleted(&it.value)).filter(|_| !is_encrypted) {
+    match before.and_then(|it| is_being_deleted(&it.value)).filter(|_| !is_unreadable) {
         Some(false) => {}
         Some(true) => {
             return Err(Failure::refused(
@@ -65,7 +62,10 @@ pub(super) async fn period(history: &History, deletion: &Deletion) -> Result<Per
         None => {
             let hint =
                 "find the start of the deletion with `kvctl log`, and use --since with --match";
-            return Err(Failure::refused(format!("{name} is encrypted by Kubernetes"), hint));
+            return Err(Failure::refused(
+                format!("{name} is encrypted by Kubernetes, or in an unknown format"),
+                hint,
+            ));
         }
     }
     narrate(&format!("{name} was deleted in revisions {} to {until}", after + 1));

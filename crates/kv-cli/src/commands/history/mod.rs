@@ -11,6 +11,7 @@ mod selection;
 mod source;
 mod splits;
 
+pub(crate) use self::source::deleted_since;
 pub(crate) use self::{
     diff::diff,
     log::log,

@@ -20,6 +20,7 @@ use super::source::{History, READS_MAX, Stamps, read};
 use super::splits::{Fate, refuse_splits};
 use crate::args::Liberties;
 use crate::changes::Preview;
+use crate::commands::steps::{Objects, Step};
 use crate::failure::Failure;
 use crate::output::{Print as _, escape, narrate};
 use crate::progress::Progress;
@@ -57,21 +58,14 @@ pub(super) struct Plan {
     old: Values,
     /// The indexes of the keys to write, each with its new lease, and whether it grows.
     steps: Vec<(usize, u64, bool)>,
+    /// The writes of Kubernetes' objects, which are not among `steps`.
+    pub(super) objects: Objects,
     /// Whether a selected change stays.
     pub(super) keeps_changes: bool,
 }
 
-/// The write that reverts one key.
-pub(super) struct Step {
-    pub(super) key: Bytes,
-    /// The key's `mod_revision`, or 0 if it does not exist.
-    pub(super) current: u64,
-    /// `None` deletes the key.
-    pub(super) value: Option<Bytes>,
-    pub(super) lease: u64,
-}
-
 impl Plan {
+    /// Returns the number of [`steps`](Self::steps).
     pub(super) fn len(&self) -> usize {
         self.steps.len()
     }
@@ -127,6 +121,7 @@ pub(super) async fn plan(
         exceptions: Exceptions::default(),
     };
     let (mut steps, mut fates) = (Vec::new(), Vec::with_capacity(damaged.len()));
+    let (mut objects, mut revisions) = (Objects::new(), None::<(u64, u64)>);
     for (first, part) in (0..).step_by(READS_MAX).zip(damaged.chunks(READS_MAX)) {
         let now = part.iter().map(|(key, damage)| async move {
             if damage.current == 0 { Ok(None) } else { read(kv, key, period.seen).await }
@@ -144,7 +139,7 @@ pub(super) async fn plan(
                 now.as_ref().map(|it| &it.value) == then.as_ref().map(|it| &it.value);
             let has_expired = planner.has_expired(then.as_ref());
             let fate = if !damage.is_superseded {
-                planner.undo(&key, now, then).await?
+                planner.undo(&key, now.clone(), then.clone()).await?
             } else if is_as_it_was {
                 // The later change may be an earlier run of this revert.
                 Fate::Unchanged
@@ -155,7 +150,15 @@ pub(super) async fn plan(
             };
             let fate = if fate == Fate::Kept && has_expired { Fate::Reused } else { fate };
             if let Fate::Written { lease } = fate {
-                steps.push((index, lease, grows));
+                let (first, last) = damage.changes;
+                revisions =
+                    Some(revisions.map_or((first, last), |it| (it.0.min(first), it.1.max(last))));
+                let created = then.as_ref().map_or(0, |it| it.create_revision);
+                let step =
+                    Step { key, current: damage.current, value: then.map(|it| it.value), lease };
+                if !objects.take(&step, now.as_ref().map(|it| &*it.value), created)? {
+                    steps.push((index, lease, grows));
+                }
             }
             fates.push(fate);
         }
@@ -163,8 +166,6 @@ pub(super) async fn plan(
     planner.finish()?;
     let keeps_changes = fates.iter().any(|it| matches!(it, Fate::Gone | Fate::Reused | Fate::Kept));
     if !liberties.partial && selection.may_split_transactions(keeps_changes) {
-        let written = steps.iter().map(|(index, ..)| damaged[*index].1.changes);
-        let revisions = written.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
         let fate_of =
             |key: &[u8], revision| match damaged.binary_search_by(|(it, _)| (**it).cmp(key)) {
                 Ok(index) if revision > damaged[index].1.good => fates[index],
@@ -174,7 +175,7 @@ pub(super) async fn plan(
             refuse_splits(history, &selection.range, &[revisions], fate_of).await?;
         }
     }
-    Ok(Plan { damaged, old, steps, keeps_changes })
+    Ok(Plan { damaged, old, steps, objects, keeps_changes })
 }
 
 async fn survey(

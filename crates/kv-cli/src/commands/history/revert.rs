@@ -1,22 +1,18 @@
-//! `revert`: undoes changes, as a new revision.
+//! `revert`: undoes changes, as a new revision. Each of Kubernetes' objects gets one of its own.
 
-use kv_client_core::{
-    Client, Effect, Error, ErrorKind,
-    internals::Point,
-    transaction::{self as txn, Operation},
-};
+use kv_client_core::{Client, Effect, Error, ErrorKind, internals::Point, transaction as txn};
 use kv_jsonl::Object;
-use kv_types::{Compare, KeyRange, Relation};
+use kv_types::{KeyRange, Relation};
 use kv_units::counted;
 
 use super::kubernetes;
-use super::plan::{Period, Plan, Step, plan};
+use super::plan::{Period, Plan, plan};
 use super::selection::Selection;
 use super::source::History;
 use crate::args::{Format, Global, Revert};
 use crate::ask;
 use crate::changes::Preview;
-use crate::commands::client;
+use crate::commands::{client, steps::Step};
 use crate::failure::Failure;
 use crate::output::{Output, narrate};
 use crate::time::format_time;
@@ -49,7 +45,8 @@ pub(crate) async fn revert(global: &Global, args: &Revert) -> Result<(), Failure
         .await
         .map_err(Failure::unfinished)?;
     let to = period.after;
-    if plan.len() == 0 {
+    let count = plan.len() + plan.objects.len();
+    if count == 0 {
         let since = if args.to.is_some() { to } else { to + 1 };
         narrate(&format!("nothing to revert since revision {since}"));
         if plan.keeps_changes {
@@ -63,7 +60,7 @@ pub(crate) async fn revert(global: &Global, args: &Revert) -> Result<(), Failure
         selection.suggest();
         return Err(Failure::No);
     }
-    let keys = counted(plan.len() as u64, "key");
+    let keys = counted(count as u64, "key");
     let what = match args.to {
         Some(_) => format!("{keys} to revision {to}"),
         None => format!("{keys} changed in revisions {} to {}", to + 1, period.until),
@@ -79,11 +76,20 @@ pub(crate) async fn revert(global: &Global, args: &Revert) -> Result<(), Failure
     // The user expects a whole range to be as it was, but undoing some changes does not concern the other keys.
     let is_whole = args.to.is_some() && !selection.is_filtered();
     let revision = match args.in_batches {
+        _ if plan.len() == 0 => 0,
         true => apply_in_batches(&kv, &mut plan).await?,
         false => apply(&kv, is_whole.then_some((selection.range, period.seen)), &mut plan).await?,
     };
+    let objects = plan.objects.write(&kv).await?;
+    if objects.conflicts > 0 {
+        let [skipped, others] =
+            [objects.conflicts, count as u64 - objects.conflicts].map(|it| counted(it, "key"));
+        narrate(&format!("reverted {others}, but not the {skipped} above"));
+        return Err(Failure::No);
+    }
+    let revision = revision.max(objects.revision);
     if output.format() == Format::Json {
-        let done = Object::new().with("type", "reverted").with("keys", plan.len()).with("to", to);
+        let done = Object::new().with("type", "reverted").with("keys", count).with("to", to);
         output.line(&done.with("revision", revision).to_line())?;
     } else {
         narrate(&format!("reverted {what}, at revision {revision}"));
@@ -130,18 +136,6 @@ async fn period(
     Ok(Period { after, until: until.map_or(seen, |until| until.min(seen)), seen })
 }
 
-/// Returns the comparison that holds while a key is unchanged.
-fn guard(step: &Step) -> Compare {
-    txn::key(&step.key).revision(step.current)
-}
-
-fn operation(step: &Step) -> Operation {
-    match &step.value {
-        Some(value) => txn::put(&step.key, value).lease_id(step.lease),
-        None => txn::delete(&step.key),
-    }
-}
-
 /// Returns the steps from `first` on, up to a number of them, or until they reach a size.
 fn batch(
     plan: &mut Plan,
@@ -185,8 +179,8 @@ async fn apply(
     let no_puts =
         unchanged.map(|(range, seen)| txn::each_of(range).revision_is(Relation::Less, seen + 1));
     let guarded = steps.iter().filter(|step| no_puts.is_none() || step.current != 0);
-    let revert = kv.txn().when(guarded.map(guard)).when(no_puts);
-    match revert.then(steps.iter().map(operation)).commit().await {
+    let revert = kv.txn().when(guarded.map(Step::guard)).when(no_puts);
+    match revert.then(steps.iter().map(Step::operation)).commit().await {
         Ok(committed) if committed.succeeded => Ok(committed.revision),
         Ok(_) => Err(conflict(0)),
         Err(error) if is_too_large(&error) => Err(Failure::Write(error.with_hint(SPLIT_HINT))),
@@ -200,7 +194,8 @@ async fn apply_in_batches(kv: &Client, plan: &mut Plan) -> Result<u64, Failure> 
     let (mut done, mut keys_max, mut revision) = (0, BATCH_KEYS, 0);
     while done < plan.len() {
         let batch = batch(plan, done, keys_max, BATCH_BYTES)?;
-        let revert = kv.txn().when(batch.iter().map(guard)).then(batch.iter().map(operation));
+        let revert =
+            kv.txn().when(batch.iter().map(Step::guard)).then(batch.iter().map(Step::operation));
         let (count, committed) = (batch.len(), revert.commit().await.map_err(write_failed));
         match committed {
             Ok(committed) if committed.succeeded => {

@@ -1,7 +1,9 @@
 //! [`History`]: past changes and values, from the cluster, from a backup, or from both.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
+use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_backup::continuous::{self, Destination, Values};
 use kv_client_core::{Client, Consistency, ErrorKind, Stamp, WatchEvent, internals::Point};
@@ -263,4 +265,21 @@ pub(crate) fn suggest_backup<T>(
         }
         result => result,
     }
+}
+
+/// Returns the `wanted` keys of a range that were deleted after a revision, and whether the cluster still has all of that history.
+pub(crate) async fn deleted_since(
+    kv: &Client,
+    range: &KeyRange,
+    after: u64,
+    wanted: impl Fn(&Bytes) -> bool,
+) -> Result<(BTreeSet<Bytes>, bool), Failure> {
+    let (history, mut deleted) = (History::Cluster(kv.clone()), BTreeSet::new());
+    let period = (history.oldest(range).await?.max(after), history.newest().await?);
+    let note = |Change { key, now, .. }, _stamp| {
+        deleted.extend((now.is_none() && wanted(&key)).then_some(key));
+        Ok(())
+    };
+    history.replay(range, period, Stamps::Unneeded, Progress::new(None), note).await?;
+    Ok((deleted, period.0 <= after.max(1)))
 }

@@ -9,7 +9,8 @@ use kv_jsonl::Object;
 use kv_units::counted;
 use tokio::sync::mpsc;
 
-use super::{BYTES_AHEAD, Message, Run, report_leased};
+use super::deferred::{Checked, Deferred};
+use super::{BYTES_AHEAD, Counts, Message, Run, report_leased};
 use crate::args::{Format, Global, ShowValues};
 use crate::changes::Preview;
 use crate::failure::Failure;
@@ -47,6 +48,13 @@ impl Run {
             }
         }
         self.compare(batch, &mut preview, &mut totals).await?;
+        let (deferred, mut counts) =
+            (mem::replace(&mut self.deferred, Deferred::new()), self.counts);
+        let compare = async |steps: Vec<Checked>, _counts: &mut Counts| {
+            let batch = steps.into_iter().map(|(step, ..)| (step.key, step.value)).collect();
+            self.compare(batch, &mut preview, &mut totals).await
+        };
+        deferred.check(&self.kv, &mut counts, compare).await?;
         preview.finish()?;
 
         let Totals { created, updated, deleted, unchanged } = totals;
@@ -57,7 +65,7 @@ impl Run {
                 .with("created", created)
                 .with("updated", updated)
                 .with("unchanged", unchanged)
-                .with("skipped", self.counts.skipped)
+                .with("skipped", counts.skipped + counts.conflicts)
                 .with("leased", self.counts.leased);
             let summary = if deleted > 0 { summary.with("deleted", deleted) } else { summary };
             output.line(&summary.to_line())?;
@@ -70,7 +78,7 @@ impl Run {
             ));
             report_leased(self.counts.leased);
         }
-        if differs { Err(Failure::No) } else { Ok(()) }
+        if differs || counts.conflicts > 0 { Err(Failure::No) } else { Ok(()) }
     }
 
     async fn compare(

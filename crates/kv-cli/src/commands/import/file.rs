@@ -7,12 +7,13 @@ use bytes::Bytes;
 use futures::executor::block_on;
 use kv_client_core::Client;
 use kv_jsonl::lines::{self, Lines};
+use kv_kubernetes::Writer;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::surplus::{Deletions, Surplus};
 use super::{BYTES_AHEAD, Line, Message, full_key, is_skipped};
 use crate::args::{KeyForm, Reading};
-use crate::formats::{self, Collection, Item, Place, Stop};
+use crate::formats::{self, Collection, Entry, Item, Lost, Place, Stop};
 use crate::output::cell;
 
 pub(super) struct File {
@@ -57,12 +58,12 @@ impl File {
     ) -> Result<(), Stop> {
         let budget = Arc::new(Semaphore::new(BYTES_AHEAD as usize));
         let send = |message| sender.blocking_send(message).map_err(|_closed| Stop::Cancelled);
-        let send_line = |place, key: Bytes, value: Option<Bytes>| {
+        let send_line = |place, key: Bytes, value: Option<Bytes>, lost| {
             let bytes = key.len() + value.as_ref().map_or(0, Bytes::len);
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(BYTES_AHEAD);
             let permit = block_on(Arc::clone(&budget).acquire_many_owned(bytes));
             let _permit = permit.map_err(|_closed| Stop::Cancelled)?;
-            send(Message::Line(Line { place, key, value, _permit }))
+            send(Message::Line(Line { place, key, value, lost, _permit }))
         };
         let mut emit = |item| match item {
             Item::Entry(_, entry) | Item::Deletion(_, entry)
@@ -71,9 +72,14 @@ impl File {
                 send(Message::Leased)
             }
             Item::Entry(place, entry) => {
-                send_line(place, self.full_key(&entry.key), Some(entry.value))
+                let (key, lost) = self.target(&entry);
+                send_line(place, key, Some(entry.value), lost)
             }
-            Item::Deletion(place, entry) => send_line(place, self.full_key(&entry.key), None),
+            Item::Deletion(place, entry) => {
+                let (key, lost) = self.target(&entry);
+                send_line(place, key, None, lost)
+            }
+            Item::LostAccess(_place, change) => send(Message::LostAccess(change)),
             Item::Collection(..) => Ok(()),
             Item::Invalid { place, reason, .. } => send(Message::Skipped(place, reason)),
             Item::Warning(warning, place, text) => send(Message::Warning(warning, place, text)),
@@ -82,7 +88,7 @@ impl File {
             Some(surplus) => self.read(source, &mut emit).map(|()| surplus),
             None => self.read_checking(source, &mut emit),
         };
-        surplus?.into_iter().try_for_each(|(key, place)| send_line(place, key, None))
+        surplus?.into_iter().try_for_each(|(key, place)| send_line(place, key, None, None))
     }
 
     /// Like [`read`](Self::read), but also checks the file as a whole, and returns the surplus items of its lists.
@@ -92,14 +98,24 @@ impl File {
         emit: &mut dyn FnMut(Item) -> Result<(), Stop>,
     ) -> Result<Deletions, Stop> {
         let (mut surplus, mut is_empty) = (Surplus::default(), true);
+        let mut rehearsal = Writer::default();
         self.read(source, &mut |item| {
             match &item {
                 Item::Collection(place, name, Collection::List) => {
                     surplus.add_list(&self.kv, *place, &self.full_key(name))?
                 }
-                Item::Entry(_, entry) => surplus.add_entry(&self.full_key(&entry.key)),
+                Item::Entry(_, entry) => {
+                    let key = self.full_key(&entry.key);
+                    rehearsal
+                        .put(&key, &entry.value, 0, false, ())
+                        .map_err(|error| Stop::Failed(error.into()))?;
+                    surplus.add_entry(&key);
+                }
                 Item::Invalid { .. } => surplus.add_skipped(),
-                Item::Collection(..) | Item::Deletion(..) | Item::Warning(..) => {}
+                Item::Collection(..)
+                | Item::Deletion(..)
+                | Item::LostAccess(..)
+                | Item::Warning(..) => {}
             }
             is_empty &= matches!(item, Item::Collection(..) | Item::Warning(..));
             emit(item)
@@ -128,6 +144,13 @@ impl File {
             }
             emit(item)
         })
+    }
+
+    /// Returns the key to write. Under another name, a lost write conflicts with nothing that has happened since.
+    fn target(&self, entry: &Entry) -> (Bytes, Option<Lost>) {
+        let key = self.full_key(&entry.key);
+        let lost = entry.lost.filter(|_| key == entry.key);
+        (key, lost)
     }
 
     fn full_key(&self, key: &[u8]) -> Bytes {

@@ -13,10 +13,12 @@
 //!    a key that has a lease in this cluster keeps it.
 //! 5. A file that is empty, invalid or ambiguous, or repeats a key, is refused before the first write. A large or slow pipe is
 //!    refused as soon as that shows.
+//! 6. A lost write replaces no newer one, and Kubernetes' objects are written in order. Both are `deferred` until the file has ended.
 //!
 //! Each write is retried until `--patience` has elapsed, across elections and restarts, but takes effect only once. An import
 //! is idempotent, so it is safe to run it again after a failure.
 
+mod deferred;
 mod dry_run;
 mod file;
 mod source;
@@ -39,12 +41,12 @@ use kv_units::Warning;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::spawn_blocking;
 
-use self::{file::File, source::Source};
+use self::{deferred::Deferred, file::File, source::Source};
 use super::{builder, connect, lists::ListsUnder, seconds_text};
 use crate::args::{Format, Global, Import, KeyForm};
 use crate::failure::{Failure, failed};
-use crate::formats::Place;
-use crate::output::{Output, Print as _, narrate};
+use crate::formats::{Lost, Place};
+use crate::output::{Output, Print as _, escape, narrate};
 use crate::progress::{Progress, waiting};
 
 /// The number of lines to read ahead of the puts.
@@ -59,6 +61,7 @@ struct Line {
     key: Bytes,
     /// `None` deletes the key.
     value: Option<Bytes>,
+    lost: Option<Lost>,
     /// Its share of [`BYTES_AHEAD`].
     _permit: OwnedSemaphorePermit,
 }
@@ -69,6 +72,8 @@ enum Message {
     Line(Line),
     /// A line that is skipped because its key had a lease.
     Leased,
+    /// A lost change to users, roles or limits, which only the operator can repeat.
+    LostAccess(String),
     /// An invalid line, with `--skip-bad`.
     Skipped(Place, String),
     Warning(Warning, Place, String),
@@ -83,6 +88,14 @@ struct Counts {
     deleted: u64,
     skipped: u64,
     leased: u64,
+    /// The changes that are left to the operator.
+    conflicts: u64,
+}
+
+impl Counts {
+    const fn add(&mut self, is_put: bool) {
+        *if is_put { &mut self.written } else { &mut self.deleted } += 1;
+    }
 }
 
 pub(crate) async fn import(global: &Global, args: Import) -> Result<(), Failure> {
@@ -121,6 +134,7 @@ pub(crate) async fn import(global: &Global, args: Import) -> Result<(), Failure>
         counts: Counts::default(),
         waiting: HashMap::new(),
         queued: 0,
+        deferred: Deferred::new(),
     };
     if args.dry_run {
         return run
@@ -131,15 +145,20 @@ pub(crate) async fn import(global: &Global, args: Import) -> Result<(), Failure>
     let progress = Progress::new(size);
     let ended = run.work(lines, &progress, &bytes_read).await;
     drop(progress);
+    let ended = match ended {
+        Ok(()) => run.deferred.write(&run.kv, &mut run.counts).await,
+        failed => failed,
+    };
     summarise(&mut output, run.counts, start.elapsed())?;
     ended?;
-    // Every line was skipped.
-    if run.counts.written + run.counts.deleted == 0 { Err(Failure::No) } else { Ok(()) }
+    let Counts { written, deleted, conflicts, .. } = run.counts;
+    if conflicts > 0 || written + deleted == 0 { Err(Failure::No) } else { Ok(()) }
 }
 
 /// Prints the totals, even if the import failed.
 fn summarise(output: &mut Output, counts: Counts, elapsed: Duration) -> Result<(), Failure> {
-    let Counts { written, deleted, skipped, leased } = counts;
+    let Counts { written, deleted, skipped, leased, conflicts } = counts;
+    let skipped = skipped + conflicts;
     let seconds = elapsed.as_secs_f64();
     #[expect(
         clippy::cast_possible_truncation,
@@ -192,6 +211,7 @@ struct Run {
     waiting: HashMap<Bytes, VecDeque<Line>>,
     /// The total number of queued lines.
     queued: usize,
+    deferred: Deferred,
 }
 
 /// A completed put.
@@ -274,7 +294,14 @@ impl Run {
     /// Returns the line to write, if the message has one. Other messages are counted or reported.
     fn receive(&mut self, message: Message) -> Result<Option<Line>, Failure> {
         match message {
-            Message::Line(line) => return Ok(Some(line)),
+            Message::Line(line) => return self.deferred.take(line),
+            Message::LostAccess(change) => {
+                narrate(&format!(
+                    "skipped a change that you have to repeat: {}",
+                    escape(change.as_bytes())
+                ));
+                self.counts.conflicts += 1;
+            }
             Message::Leased => self.counts.leased += 1,
             Message::Skipped(place, reason) => self.skip(place, &reason),
             Message::Warning(warning, place, text) => {
@@ -298,10 +325,7 @@ impl Run {
     fn record_result(&mut self, (line, result): Completed) -> Result<(), Failure> {
         match result {
             Ok(()) => {
-                match line.value {
-                    Some(_) => self.counts.written += 1,
-                    None => self.counts.deleted += 1,
-                }
+                self.counts.add(line.value.is_some());
                 Ok(())
             }
             Err(error) => {

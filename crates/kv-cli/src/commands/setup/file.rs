@@ -31,6 +31,8 @@ pub(super) struct Wanted {
 pub(super) struct Source {
     pub(super) from: PathBuf,
     pub(super) to: Option<String>,
+    #[serde(default)]
+    pub(super) earlier_users: bool,
     pub(super) identity_file: Option<PathBuf>,
 }
 

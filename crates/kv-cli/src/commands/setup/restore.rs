@@ -30,7 +30,13 @@ pub(super) async fn ensure(global: &Global, kv: &Client, source: &Source) -> Res
         patience: PATIENCE,
         identities: Identities { identity: Vec::from_iter(source.identity_file.clone()) },
     };
-    let args = BackupRestore { destination: source.from.clone(), to, save: None, options };
+    let args = BackupRestore {
+        destination: source.from.clone(),
+        to,
+        earlier_users: source.earlier_users,
+        save: None,
+        options,
+    };
     backup(global, Backup::Restore(args)).await
 }
 

@@ -31,8 +31,8 @@ const ETCD_HINT: &str = "`kvctl import --from-etcd-snapshot FILE` restores it";
 
 pub(crate) async fn snapshot(global: &Global, args: Snapshot) -> Result<(), Failure> {
     match args {
-        Snapshot::Save { file, force, patience, recipients } => {
-            save::save(global, file, force, patience, &recipients.keys()?).await
+        Snapshot::Save { file, force, skip_users, patience, recipients } => {
+            save::save(global, file, force, skip_users, patience, &recipients.keys()?).await
         }
         Snapshot::Verify { file, identities } => verify(global, file, identities.keys()?).await,
         Snapshot::Restore { file, options } => {

@@ -31,13 +31,14 @@ use crate::{
     commands::{builder, connect},
     failure::Failure,
     output::{Output, narrate},
-    progress::{Progress, SHOWN_EVERY, terminal},
+    progress::{Progress, SHOWN_EVERY},
 };
 
 pub(super) async fn save(
     global: &Global,
     file: PathBuf,
     force: bool,
+    skip_users: bool,
     patience: Duration,
     keys: &Keys,
 ) -> Result<(), Failure> {
@@ -63,7 +64,8 @@ pub(super) async fn save(
     if let Some(stream) = blocking(move || open_stream(&path)).await? {
         // Unlike for a listing, a closed pipe is an error: the backup is incomplete.
         let failed = |error| Failure::io("cannot write the snapshot", error);
-        let (saved, _stream) = slot.hold_during(copy(&kv, stream, keys, failed)).await?;
+        let (saved, _stream) =
+            slot.hold_during(copy(&kv, stream, keys, skip_users, failed)).await?;
         record(global, &kv, covers).await;
         done(&saved).narrate("saved");
         return Ok(());
@@ -76,7 +78,7 @@ pub(super) async fn save(
     std::fs::metadata(folder).map_err(|error| Failure::io(folder.display().to_string(), error))?;
     let failed = |error| Failure::io(file.display().to_string(), error);
     let out = temp_file_beside(&file).map_err(failed)?;
-    let (saved, written) = slot.hold_during(copy(&kv, out, keys, failed)).await?;
+    let (saved, written) = slot.hold_during(copy(&kv, out, keys, skip_users, failed)).await?;
     keep(written, &file).map_err(failed)?;
     record(global, &kv, covers).await;
     done(&saved).print(&mut output, "saved", saved.head.access.summary())
@@ -124,9 +126,10 @@ async fn copy<W: Write>(
     kv: &Client,
     out: W,
     keys: &Keys,
+    skip_users: bool,
     failed: impl Fn(io::Error) -> Failure,
 ) -> Result<(Saved, W), Failure> {
-    let source = Source::open(kv, &terminal()).await?;
+    let source = Source::open(kv, skip_users).await?;
     let head = source.head.clone();
     let out = keys.encrypt(Counting { out, bytes: 0 }).map_err(&failed)?;
     let mut writer = Writer::begin(out, &head).map_err(&failed)?;

@@ -11,11 +11,9 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use kv_backup::snapshot::{Batch, Batches, Head, Input, Reader, Totals};
-use kv_client_core::{
-    Client, ErrorKind, only,
-    transaction::{key, put},
-};
+use kv_client_core::{Client, ErrorKind, only, transaction::key};
 use kv_jsonl::Object;
+use kv_kubernetes::{Writer, is_object};
 use kv_types::{KeyRange, KeyValue};
 use kv_units::counted;
 
@@ -24,6 +22,7 @@ use super::{Done, restore_access::refuse_if_exposed, warn_if_exposed};
 use crate::args::{Global, Prefix, RestoreOptions};
 use crate::ask;
 use crate::commands::import::is_skipped;
+use crate::commands::steps::{Objects, Step, Written};
 use crate::commands::{builder, bytes, connect, protection::Original};
 use crate::failure::{Failure, failed};
 use crate::output::{Output, escape, narrate};
@@ -103,8 +102,8 @@ struct Counts {
     skipped: u64,
 }
 
-/// A key of the snapshot, and the lease that it has in the cluster; 0 for none.
-type Change = (KeyValue, u64);
+/// The put of a key of the snapshot, with the lease that it has in the cluster, and the revision at which it was created.
+type Change = (Step, u64);
 
 struct Run {
     kv: Client,
@@ -127,11 +126,12 @@ impl Run {
     async fn plan(&self, file: &Input) -> Result<(Head, Totals, Counts), Failure> {
         let (mut reading, head) = self.read(file)?;
         let mut missing = self.selection.clone();
-        let mut counts = Counts::default();
+        let (mut counts, mut rehearsal) = (Counts::default(), Writer::default());
         let totals = loop {
             let Batch { keys, end } = reading.next().await?;
             for found in &keys {
                 missing.0.retain(|(_, range)| !contains(range, &found.key));
+                rehearsal.put(&found.key, &found.value, 0, false, ())?;
             }
             self.changes(keys, &mut counts).await?;
             if let Some(totals) = end {
@@ -150,11 +150,17 @@ impl Run {
     async fn write(&self, file: &Input, expected: Totals) -> Result<(u64, Counts), Failure> {
         let (mut reading, _head) = self.read(file)?;
         let mut counts = Counts::default();
-        let mut revision = self.kv.revision().await.map_err(failed)?;
+        let (mut revision, mut objects) =
+            (self.kv.revision().await.map_err(failed)?, Objects::new());
         loop {
             let Batch { keys, end } = reading.next().await?;
             if let Some(totals) = end {
                 unchanged(totals, expected.checksum)?;
+            }
+            let (deferred, keys) =
+                keys.into_iter().partition::<Vec<_>, _>(|it| is_object(&it.key, &it.value));
+            for (step, created) in self.changes(deferred, &mut counts).await? {
+                objects.take(&step, None, created)?;
             }
             loop {
                 let mut tried = counts;
@@ -163,9 +169,8 @@ impl Run {
                     counts = tried;
                     break;
                 }
-                let leases = changes.iter().map(|(it, lease)| key(&it.key).lease(*lease));
-                let puts =
-                    changes.iter().map(|(it, lease)| put(&it.key, &it.value).lease_id(*lease));
+                let leases = changes.iter().map(|(it, _)| key(&it.key).lease(it.lease));
+                let puts = changes.iter().map(|(it, _)| it.operation());
                 let done = self.kv.txn().when(leases).then(puts).commit().await.map_err(failed)?;
                 // Otherwise a key's lease changed after it was read, so retry.
                 if done.succeeded {
@@ -174,8 +179,12 @@ impl Run {
                 }
             }
             if end.is_some() {
-                return Ok((revision, counts));
+                break;
             }
+        }
+        match objects.write(&self.kv).await? {
+            Written { conflicts: 0, revision: last, .. } => Ok((revision.max(last), counts)),
+            Written { .. } => Err(Failure::No),
         }
     }
 
@@ -197,7 +206,11 @@ impl Run {
             }
             counts.written += 1;
             counts.overwritten += u64::from(current.is_some());
-            changes.push((wanted, current.map_or(0, |current| current.lease)));
+            let (current, lease) = current.map_or((0, 0), |it| (it.mod_revision, it.lease));
+            changes.push((
+                Step { key: wanted.key, current, value: Some(wanted.value), lease },
+                wanted.create_revision,
+            ));
         }
         Ok(changes)
     }

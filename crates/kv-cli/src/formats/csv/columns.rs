@@ -105,7 +105,7 @@ impl Columns {
         let value = self.cell(row, quoted, self.value, "value")?;
         let lease = self.lease.and_then(|index| row.cells.get(index));
         let lease = lease.map_or(0, |id| lease_id(&String::from_utf8_lossy(id.trim_ascii())));
-        Ok(Entry { key, value, lease, revision: None })
+        Ok(Entry { key, value, lease, revision: None, lost: None })
     }
 
     fn cell(&self, row: &Row, quoted: &[bool], index: usize, role: &str) -> Result<Bytes, Invalid> {

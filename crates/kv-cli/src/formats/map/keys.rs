@@ -268,7 +268,13 @@ impl<'a, 'b> Keys<'a, 'b> {
         self.entries += 1;
         self.sink.entry(
             place,
-            value.map(|value| Entry { key: key.into(), value, lease: 0, revision: None }),
+            value.map(|value| Entry {
+                key: key.into(),
+                value,
+                lease: 0,
+                revision: None,
+                lost: None,
+            }),
         )
     }
 }

@@ -40,7 +40,7 @@ fn read_from(arguments: &str, reader: impl BufRead + Send + 'static) -> Outcome 
     let ended = read(Box::new(reader), &arguments.file, &arguments.options, &mut |item| {
         match item {
             Item::Entry(_, entry) => outcome.entries.push(entry),
-            Item::Collection(..) => {}
+            Item::Collection(..) | Item::LostAccess(..) => {}
             Item::Deletion(place, entry) => {
                 outcome.messages.push(format!("deletion {place}: {entry:?}"))
             }

@@ -64,8 +64,8 @@ function tiles(cluster, samples) {
 }
 
 /** @type {(node: Api.Member, cluster: Api.Cluster) => HTMLElement} */
-function nodeCard({ id, address, is_up, is_voter, view, error, restart, problem, certificate_expires }, cluster) {
-  const role = view?.role ?? (is_up ? "up" : "down");
+function nodeCard({ id, address, is_up, is_superseded, is_voter, view, error, restart, problem, certificate_expires }, cluster) {
+  const role = view?.role ?? (is_superseded ? "superseded" : is_up ? "up" : "down");
   const tone = { leader: "info", follower: "neutral", learner: "neutral", up: "neutral", down: "bad", halted: "bad" }[role] ?? "warn";
   const tenure = view?.leads_for_s ? ` for ${duration(view.leads_for_s)}` : "";
   const verdict = restart.is_safe ? h("strong.good", "Safe to restart") : h("strong.warn", "Not safe to restart");
@@ -74,7 +74,7 @@ function nodeCard({ id, address, is_up, is_voter, view, error, restart, problem,
     h("header", h("h3", `Node ${id}`), badge(tone, role + tenure + (is_voter || role === "learner" ? "" : ", no vote"))),
     h("p.quiet", h("span.mono", address), view && ` · ${view.release}`),
     view ? nodeFacts(view, cluster, problem !== null, certificate_expires) : h(is_up ? "p.reason.quiet" : "p.reason.bad", is_up ? `No details: ${error}` : capitalize(error)),
-    is_up ? h("footer.verdict", verdict, h("p.quiet", capitalize(restart.reason))) : h("footer", h("strong.bad", "Start this node")),
+    is_up ? h("footer.verdict", verdict, h("p.quiet", capitalize(restart.reason))) : h("footer", h("strong.bad", is_superseded ? "Keep its data until it rejoins" : "Start this node")),
   );
 }
 

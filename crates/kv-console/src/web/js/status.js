@@ -91,14 +91,19 @@ function sample(at, nodes) {
 export function problems(cluster) {
   /** @type {Problem[]} */
   const found = [];
-  const down = cluster.nodes.filter((node) => !node.is_up).map((node) => String(node.id));
+  const down = cluster.nodes.filter((node) => !node.is_up && !node.is_superseded).map((node) => String(node.id));
   const areDown = down.length > 0 && `${capitalize(nodeList(down))} ${down.length === 1 ? "is" : "are"} down.`;
   if (cluster.problem) found.push({ tone: "bad", title: `${capitalize(cluster.problem)}.`, text: areDown });
   else if (areDown) found.push({ tone: "warn", title: areDown, text: tolerance(cluster) });
+  const superseded = cluster.nodes.filter((node) => node.is_superseded).map((node) => node.id);
+  if (superseded.length > 0) {
+    const title = `A takeover has superseded ${nodeList(superseded)}.`;
+    found.push({ tone: "warn", title, text: "Keep their data. Save the output of kvctl members lost-writes, and then run kvctl members rejoin." });
+  }
 
   /** @param {Partial<Api.Alarm>} alarm */
   const isExplained = ({ name, text }) =>
-    (name === "no_quorum" && /^no (quorum|leader)/.test(cluster.problem)) ||
+    (name === "no_quorum" && /^(no quorum|no leader|switching)/.test(cluster.problem)) ||
     (name === "peer_down" && text.match(/\d+/g)?.every((id) => down.includes(id)));
   const alarms = new Map();
   for (const { id, view, problem } of cluster.nodes) {

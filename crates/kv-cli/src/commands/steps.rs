@@ -1,0 +1,199 @@
+//! [`Step`]: the write of one key unless that has changed. [`Objects`] holds those for Kubernetes' [`Writer`].
+
+use std::cell::Cell;
+
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use kv_backup::continuous::Values;
+use kv_client_core::{
+    Client, Error, ErrorKind,
+    transaction::{self as txn, Operation},
+};
+use kv_kubernetes::{DEFAULT_ROOT, UnknownFormat, Writer, is_object};
+use kv_types::{Compare, KeyRange, KeyValue, RESTORE_MARKER};
+use kv_units::counted;
+
+use crate::failure::{Failure, failed};
+use crate::output::{escape, narrate};
+use crate::progress::Progress;
+
+/// The write of one key.
+#[derive(Clone, Debug)]
+pub(crate) struct Step {
+    pub(crate) key: Bytes,
+    /// The key's `mod_revision`, or 0 if it does not exist.
+    pub(crate) current: u64,
+    /// `None` deletes the key.
+    pub(crate) value: Option<Bytes>,
+    pub(crate) lease: u64,
+}
+
+impl Step {
+    /// Returns the comparison that holds while the key is unchanged.
+    pub(crate) fn guard(&self) -> Compare {
+        txn::key(&self.key).revision(self.current)
+    }
+
+    pub(crate) fn operation(&self) -> Operation {
+        match &self.value {
+            Some(value) => txn::put(&self.key, value).lease_id(self.lease),
+            None => txn::delete(&self.key),
+        }
+    }
+
+    /// Writes the key in a revision of its own. Returns a revision at which it is as wanted, unless it has changed in another way.
+    pub(crate) async fn commit(&self, kv: &Client) -> Result<Option<u64>, Error> {
+        let attempt = |first: Option<Compare>| {
+            kv.txn().when(first).when([self.guard()]).then([self.operation()]).commit()
+        };
+        let committed = match attempt(None).await {
+            // etcd's API may have accepted the value. With this condition, a node applies that limit.
+            Err(error) if error.kind() == ErrorKind::TooLarge => {
+                let again = attempt(Some(txn::key(RESTORE_MARKER).absent())).await;
+                again.map_err(
+                    |other| if other.kind() == ErrorKind::Denied { error } else { other },
+                )?
+            }
+            // The key would have gone with its lease.
+            Err(error) if error.kind() == ErrorKind::LeaseNotFound => {
+                return kv.revision().await.map(Some);
+            }
+            committed => committed?,
+        };
+        let is_done =
+            committed.succeeded || kv.get(&self.key).await?.map(|it| it.value) == self.value;
+        Ok(is_done.then_some(committed.revision))
+    }
+}
+
+impl From<UnknownFormat> for Failure {
+    fn from(error: UnknownFormat) -> Self {
+        Self::refused(
+            format!("{error}; nothing was changed"),
+            "use a later kvctl, or leave that key out, and write it with `kvctl put` once its owner exists",
+        )
+    }
+}
+
+/// The steps of a command that concern Kubernetes' objects. Their values go to a temporary file if there are many.
+#[derive(Debug)]
+pub(crate) struct Objects {
+    /// Each step without its value, and the index of that.
+    writer: Writer<(Step, usize)>,
+    values: Values,
+}
+
+/// The result of writing objects.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Written {
+    /// The last revision.
+    pub(crate) revision: u64,
+    pub(crate) count: u64,
+    /// The number of objects that were skipped, because they have changed in the meantime.
+    pub(crate) conflicts: u64,
+}
+
+impl Objects {
+    pub(crate) fn new() -> Self {
+        Self { writer: Writer::default(), values: Values::new(0) }
+    }
+
+    pub(crate) const fn len(&self) -> usize {
+        self.writer.len()
+    }
+
+    /// Takes a step if it writes an object, or deletes `replaced` and that is one. `created` is the revision at which the value's
+    /// key was first written, or 0.
+    pub(crate) fn take(
+        &mut self,
+        step: &Step,
+        replaced: Option<&[u8]>,
+        created: u64,
+    ) -> Result<bool, Failure> {
+        // A copy, since a key may share its buffer with many values.
+        let bare = Step { key: Bytes::copy_from_slice(&step.key), value: None, ..*step };
+        let item = (bare, self.writer.len());
+        let is_taken = match (&step.value, replaced) {
+            (Some(value), _) => {
+                self.writer.put(&step.key, value, created, step.current > 0, item)?.is_none()
+            }
+            (None, Some(old)) if is_object(&step.key, old) => {
+                self.writer.delete(item);
+                true
+            }
+            (None, _) => false,
+        };
+        if is_taken {
+            self.values.push(step.key.clone(), step.value.clone())?;
+        }
+        Ok(is_taken)
+    }
+
+    /// Writes the objects, and names those that have changed in the meantime.
+    pub(crate) async fn write(self, kv: &Client) -> Result<Written, Failure> {
+        let Self { writer, mut values } = self;
+        let (written, progress) =
+            (&Cell::new(Written::default()), &Progress::new(Some(writer.len() as u64)));
+        let write = |(step, index): (Step, usize)| {
+            let value = values.get(index);
+            async move {
+                let step = Step { value: value?.map(|it| it.value), ..step };
+                let outcome = step.commit(kv).await.map_err(failed)?;
+                let mut totals = written.get();
+                match outcome {
+                    Some(revision) => {
+                        (totals.revision, totals.count) =
+                            (totals.revision.max(revision), totals.count + 1)
+                    }
+                    None => {
+                        narrate(&format!(
+                            "skipped {}, which has changed in the meantime",
+                            escape(&step.key)
+                        ));
+                        totals.conflicts += 1;
+                    }
+                }
+                written.set(totals);
+                progress.show(totals.count, totals.count, "objects");
+                Ok::<_, Failure>(())
+            }
+        };
+        writer.run(write).await.inspect_err(|_failure| {
+            let done = counted(written.get().count, "object");
+            narrate(&format!(
+                "stopped after {done} of Kubernetes; run the same command again to continue"
+            ));
+        })?;
+        Ok(written.get())
+    }
+
+    /// Returns the deletions of the objects in a range. It is read only if it starts with one, or its part of the default root does.
+    pub(crate) async fn deletions(kv: &Client, range: &KeyRange) -> Result<Self, Failure> {
+        let starts_with_object = async |range: KeyRange| match range.is_empty() {
+            true => Ok(false),
+            false => match kv.range(range).limit(1).await {
+                Ok(page) => Ok(page.items.iter().any(|it| is_object(&it.key, &it.value))),
+                // Deleting needs no permission to read.
+                Err(error) if error.kind() == ErrorKind::Denied => Ok(false),
+                Err(error) => Err(Failure::Read(error)),
+            },
+        };
+        let mut objects = Self::new();
+        let rooted = range.intersection(&KeyRange::prefix("/"));
+        if starts_with_object(rooted.clone()).await?
+            || starts_with_object(range.intersection(&KeyRange::prefix(DEFAULT_ROOT))).await?
+        {
+            let mut items = kv.range(rooted).stream();
+            while let Some(KeyValue { key, value, mod_revision, .. }) =
+                items.try_next().await.map_err(Failure::Read)?
+            {
+                objects.take(
+                    &Step { key, current: mod_revision, value: None, lease: 0 },
+                    Some(&value),
+                    0,
+                )?;
+            }
+        }
+        Ok(objects)
+    }
+}
