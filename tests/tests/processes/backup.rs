@@ -189,8 +189,8 @@ async fn restore_keeps_existing_users() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_without_users_warns() {
     let mut cluster = protected().await;
-    let save = "kvctl --user backup --password-file <(echo backup-key) snapshot save keys.zst";
-    assert_contains(&shell(&cluster, save, 0), "will not include users and roles");
+    let save = "kvctl --user backup --password-file <(echo backup-key) snapshot save keys.zst --skip-users";
+    shell(&cluster, save, 0);
     wipe(&mut cluster, &[]).await;
     assert_contains(&shell(&cluster, "kvctl snapshot restore keys.zst", 4), "--skip-users");
     assert_contains(

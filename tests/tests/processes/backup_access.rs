@@ -7,7 +7,7 @@ use tests::{
 
 use crate::{
     backup::{assert_contains, protected, shell, wipe},
-    continuous_backup::{ONCE, report},
+    continuous_backup::{ONCE, report, start, wait_for_log, wait_for_revision},
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -49,38 +49,98 @@ async fn an_added_role_of_that_name_gains_nothing() {
     shell(&cluster, "admin user grant ci backup", 4);
     let script = "admin upgrade finish; admin role add backup; admin role allow backup read --all; admin user grant ci backup
         admin auth enable; kvctl --user ci --password-file secret snapshot save all.zst";
-    assert_contains(&shell(&cluster, script, 0), "will not include users and roles");
+    assert_contains(&shell(&cluster, script, 4), "cannot save users and roles");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_keeps_later_revocations_and_lists_what_it_brings_back() {
+async fn a_restore_brings_back_withdrawn_access_only_on_request() {
     let mut cluster = protected().await;
     let script = format!(
         "{ONCE}; admin put mode damaged; admin tls revoke --all-of alice; admin user remove certificate
         echo new | admin user passwd ci; admin user revoke ci builds; {ONCE}; admin put mode later; {ONCE}"
     );
     shell(&cluster, &script, 0);
-    for options in ["", "--skip-users"] {
-        wipe(&mut cluster, &[]).await;
-        let said = shell(
-            &cluster,
-            &format!("admin backup restore dest --to 2 {options}; admin role list"),
-            0,
-        );
-        for part in [
-            "revoked:user:",
-            "the removed user certificate",
-            "an earlier password of ci",
-            "the role builds of ci",
-        ] {
-            assert_contains(&said, part);
-        }
+    let logs_in = |cluster: &Cluster, password: &str| {
+        let script =
+            format!(r#"echo "{password}" | XDG_CONFIG_HOME=$PWD/own kvctl login ci || true"#);
+        shell(cluster, &script, 0).contains("logged in")
+    };
+    wipe(&mut cluster, &[]).await;
+    let said = shell(
+        &cluster,
+        "admin backup restore dest --to 2 2> /dev/null; admin role list; admin user list -o json",
+        0,
+    );
+    assert_contains(&said, "revoked:user:");
+    assert!(!said.contains(r#""user":"certificate""#), "{said}");
+    assert_eq!(["ci's", "new"].map(|it| logs_in(&cluster, it)), [false, true]);
+    shell(&cluster, "XDG_CONFIG_HOME=$PWD/own kvctl put build/2 x", 4);
+
+    wipe(&mut cluster, &[]).await;
+    let said =
+        shell(&cluster, "admin backup restore dest --to 2 --earlier-users; admin role list", 0);
+    for part in [
+        "revoked:user:",
+        "the removed user certificate",
+        "an earlier password of ci",
+        "the role builds of ci",
+    ] {
+        assert_contains(&said, part);
     }
+    assert_eq!(["ci's", "new"].map(|it| logs_in(&cluster, it)), [true, false]);
     cluster.stop(node(1));
     let (server, data) = (cluster.programs().node.display(), cluster.directory(node(1)).display());
     let back = format!("{server} migrate back --data-dir {data}");
     assert_contains(&shell(&cluster, &back, 1), "would accept the revoked certificates of alice");
     shell(&cluster, &format!("{back} --drop-revocations"), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_never_leaves_a_protected_state_without_an_administrator() {
+    let cluster = protected().await;
+    shell(
+        &cluster,
+        &format!("{ONCE}; admin put a 1; admin auth disable; admin user remove alice; {ONCE}"),
+        0,
+    );
+    let restore = "kvctl backup restore dest --to 2 --save at.zst";
+    assert_contains(&shell(&cluster, restore, 4), "--earlier-users");
+    assert_contains(&shell(&cluster, &format!("{restore} --earlier-users"), 0), "includes 5 users");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_password_is_saved_no_later_than_the_next_write() {
+    let mut cluster = protected().await;
+    shell(&cluster, "admin user grant backup backup; echo backup-key > key", 0);
+    let mut runner = start(&cluster, "", "dest --interval 50ms --user backup --password-file key");
+    wait_for_log(&mut runner, "saved a snapshot");
+    let revision = shell(
+        &cluster,
+        "echo new > secret; admin user passwd ci < secret 2> /dev/null; admin put a 1",
+        0,
+    );
+    wait_for_revision(&cluster, revision.trim().parse().unwrap());
+    runner.kill();
+    wipe(&mut cluster, &[]).await;
+    shell(
+        &cluster,
+        "admin backup restore dest; kvctl --user ci --password-file secret get build/1",
+        0,
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn users_are_left_out_only_on_request() {
+    let cluster = protected().await;
+    shell(&cluster, "echo backup-key > key", 0);
+    for (command, result) in
+        [("snapshot save all.zst", "all.zst"), ("backup run dest --once", "dest/snapshots/*")]
+    {
+        let save = format!("kvctl --user backup --password-file key {command}");
+        assert_contains(&shell(&cluster, &save, 4), "--skip-users");
+        shell(&cluster, &format!("ls {result}"), 2);
+        shell(&cluster, &format!("{save} --skip-users; ls {result}"), 0);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,7 +169,7 @@ async fn verify_checks_what_its_identities_can_read() {
         &format!("{ONCE} --encrypt-to {old}; kvctl put a 1; {ONCE} --encrypt-to {new}"),
         0,
     );
-    let verify = |identities| format!("kvctl backup verify dest --no-gaps --identity {identities}");
+    let verify = |identities| format!("kvctl backup verify dest --identity {identities}");
     assert_eq!(report(&cluster, &verify("new"), 0)["undecrypted"], 2);
     assert_eq!(report(&cluster, &verify("new --identity old"), 0)["undecrypted"], 0);
     assert_contains(&shell(&cluster, &verify("other"), 2), "encrypted to another key");

@@ -118,7 +118,7 @@ async fn a_full_destination_expires_its_files() {
             if {ONCE}; then exit 1; fi
         }}
         fill; {ONCE} --retain 1ms
-        fill; kvctl backup prune dest --retain 1ms; {ONCE}; kvctl backup verify dest --no-gaps'"#
+        fill; kvctl backup prune dest --retain 1ms; {ONCE}; kvctl backup verify dest'"#
     );
     assert_contains(&shell(&cluster, &script, 0), "valid: 1 snapshot");
 }

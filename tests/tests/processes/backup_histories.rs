@@ -76,7 +76,7 @@ async fn recover_ahead_of_the_backup(level: &str) -> Cluster {
 async fn a_recovery_keeps_the_history_that_a_backup_holds() {
     let cluster = recover_ahead_of_the_backup("6").await;
     assert_eq!(shell(&cluster, "kvctl get a --backup dest --at 3", 0), "precious\n");
-    shell(&cluster, "kvctl backup verify dest --no-gaps", 0);
+    shell(&cluster, "kvctl backup verify dest", 0);
     let slot = &report(&cluster, "kvctl backup list", 0)["backups"][0];
     assert_eq!((&slot["gaps"], &slot["held_bytes"]), (&0.into(), &0.into()));
 }
@@ -84,10 +84,7 @@ async fn a_recovery_keeps_the_history_that_a_backup_holds() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recovery_below_level_6_leaves_a_reported_gap() {
     let cluster = recover_ahead_of_the_backup("5").await;
-    assert_contains(
-        &shell(&cluster, "kvctl backup verify dest --no-gaps", 6),
-        "gap between revisions 2 and",
-    );
+    assert_contains(&shell(&cluster, "kvctl backup verify dest", 6), "gap between revisions 2 and");
     assert_eq!(report(&cluster, "kvctl backup list", 0)["backups"][0]["gaps"], 1);
 }
 
@@ -104,7 +101,7 @@ async fn restored_revisions_rise_and_fit_into_14_digits() {
         assert!((before + 1..LUA_LIMIT).contains(&reached), "{reached} after {before}");
     }
     let id = report(&cluster, "kvctl backup list", 0)["incarnation"]["id"].take();
-    shell(&cluster, &format!("{ONCE} --incarnation {id}; kvctl backup verify dest --no-gaps"), 0);
+    shell(&cluster, &format!("{ONCE} --incarnation {id}; kvctl backup verify dest"), 0);
     assert_eq!(report(&cluster, "kvctl backup list", 0)["backups"][0]["gaps"], 0);
 }
 

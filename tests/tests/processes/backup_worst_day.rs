@@ -13,6 +13,7 @@ use tests::{cluster::Cluster, programs};
 use crate::{
     backup::{assert_contains, protected, shell, wipe},
     backup_holds::noise,
+    continuous_backup::{ONCE, start, wait_for_log, wait_for_revision},
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -21,7 +22,7 @@ async fn a_wrong_clock_on_the_client_changes_nothing() {
     require::program("faketime", "faketime");
     let cluster = protected().await;
     // This user may not operate the cluster.
-    let prelude = r#"reader="--user backup --password-file secret"; echo backup-key > secret
+    let prelude = r#"reader="--user backup --password-file secret --skip-users"; echo backup-key > secret
         shifted() { FAKETIME_DONT_FAKE_MONOTONIC=1 faketime -m -f "$1" "$KVCTL" "${@:2}"; }"#;
     let run = |script: &str, code| shell(&cluster, &format!("{prelude}\n{script}"), code);
 
@@ -39,7 +40,7 @@ async fn a_wrong_clock_on_the_client_changes_nothing() {
         run("kvctl backup run dest --once $reader", 0);
         assert_eq!(run(&format!("kvctl get mode --backup dest --at {good}"), 0), "good\n");
     }
-    assert_eq!(run("shifted +2h log mode --since 1h $reader | wc -l", 0), "2\n");
+    assert_eq!(run("shifted +2h log mode --since 1h ${reader% *} | wc -l", 0), "2\n");
 }
 
 /// Runs `backup run` against an empty bucket whose server answers every put with `status`.
@@ -67,7 +68,11 @@ async fn back_up_to_a_server_that_answers(status: &'static str, more: &str, code
     let variables = format!(
         "AWS_ENDPOINT_URL=http://{address} AWS_ALLOW_HTTP=true AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b"
     );
-    shell(&cluster, &format!("{variables} {more} kvctl backup run s3://bucket/kv"), code)
+    shell(
+        &cluster,
+        &format!("{variables} {more} kvctl backup run s3://bucket/kv --no-encryption"),
+        code,
+    )
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -81,6 +86,35 @@ async fn odd_buckets_are_refused_with_the_remedy() {
         &back_up_to_a_server_that_answers("400 Bad Request", "", 7).await,
         "AWS_CHECKSUM_ALGORITHM",
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn malformed_s3_variable_is_named() {
+    let cluster = Cluster::started(programs!(), 1).await;
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = listener.local_addr().unwrap();
+    let valid = format!(
+        "AWS_ENDPOINT_URL=http://{endpoint} AWS_ALLOW_HTTP=true AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b"
+    );
+    for (name, value) in [
+        ("AWS_ACCESS_KEY_ID", r"$'a\nb'"),
+        ("AWS_ACCESS_KEY_ID", "ä"),
+        ("AWS_SECRET_ACCESS_KEY", r"$'\xff'"),
+        ("AWS_SESSION_TOKEN", r"$'a\rb'"),
+        ("AWS_REGION", "'eu west'"),
+        ("AWS_ENDPOINT_URL", &endpoint.to_string()),
+        ("AWS_ENDPOINT_URL", &format!("'http://{endpoint}/a b'")),
+        ("AWS_ENDPOINT_URL", &format!("'http://{endpoint}/<bucket>'")),
+        ("AWS_ENDPOINT_URL_S3", &format!("http://a:b@{endpoint}")),
+        ("AWS_CHECKSUM_ALGORITHM", "none"),
+    ] {
+        let said = shell(
+            &cluster,
+            &format!("{valid} {name}={value} kvctl backup verify s3://bucket/kv"),
+            2,
+        );
+        assert_contains(&said, name);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -117,21 +151,44 @@ async fn damage_that_verify_finds_makes_the_writer_take_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime"]
+async fn a_continuous_backup_is_invalid_five_minutes_after_it_has_stopped() {
+    require::program("faketime", "faketime");
+    let cluster = Cluster::started(programs!(), 1).await;
+    let verify = |offset: &str, code| {
+        let script = format!(
+            r#"FAKETIME_DONT_FAKE_MONOTONIC=1 faketime -m -f {offset} "$KVCTL" backup verify dest"#
+        );
+        shell(&cluster, &script, code)
+    };
+    let mut runner = start(&cluster, "", "dest --interval 50ms");
+    wait_for_log(&mut runner, "saved a snapshot");
+    wait_for_revision(&cluster, cluster.client().await.put("a", "1").await.unwrap().revision);
+    runner.kill();
+    verify("+3m", 0);
+    assert_contains(&verify("+6m", 6), "check `kvctl backup run`");
+    // Only its operator knows how often a job runs.
+    shell(&cluster, ONCE, 0);
+    verify("+6m", 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_mistyped_url_and_a_gap_are_errors() {
     let cluster = Cluster::started(programs!(), 1).await;
     assert_contains(&shell(&cluster, "kvctl backup run s3:/bucket/kv --once", 2), "s3://BUCKET");
     assert!(!cluster.root().join("s3:").exists());
 
     let once = "kvctl put a 1; kvctl backup run dest --once";
-    shell(&cluster, &format!("{once}; {once}; kvctl backup verify dest --no-gaps"), 0);
+    shell(&cluster, &format!("{once}; {once}; kvctl backup verify dest"), 0);
     // The writer starts a new chain after a damaged segment, which is then repaired from a copy.
     let segment = "dest/changes/000000000002.zst";
     shell(&cluster, &format!("cp {segment} copy; : > {segment}; {once}; cp copy {segment}"), 0);
-    assert_contains(&shell(&cluster, "kvctl backup verify dest", 0), "warning: there is a gap");
-    assert_contains(
-        &shell(&cluster, "kvctl backup verify dest --no-gaps", 6),
-        "error: there is a gap",
-    );
+    for (options, code) in [("", 6), ("--no-gaps", 6), ("--allow-gaps", 0)] {
+        assert_contains(
+            &shell(&cluster, &format!("kvctl backup verify dest {options}"), code),
+            "there is a gap",
+        );
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

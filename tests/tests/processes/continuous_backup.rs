@@ -64,11 +64,15 @@ pub(crate) fn periods(report: &Value) -> Vec<(u64, u64)> {
 }
 
 pub(crate) fn covered(cluster: &Cluster) -> Vec<(u64, u64)> {
-    periods(&report(cluster, "kvctl backup verify dest", 0))
+    periods(&report(cluster, "kvctl backup verify dest --allow-gaps", 0))
 }
 
 pub(crate) fn wait_for_revision(cluster: &Cluster, revision: u64) {
-    wait_for("the backup to catch up", || (covered(cluster).last()?.1 >= revision).then_some(()));
+    // It is not valid while it awaits a snapshot.
+    let verify = "verify() { kvctl backup verify dest \"$@\" || true; }; verify";
+    wait_for("the backup to catch up", || {
+        (periods(&report(cluster, verify, 0)).last()?.1 >= revision).then_some(())
+    });
 }
 
 /// Returns the files in a folder of the backup, in order.
@@ -402,7 +406,7 @@ async fn compaction_without_a_hold_leaves_a_reported_gap() {
     assert_contains(&shell(&cluster, &script, 0), "the changes after revision 8 were compacted");
     assert_eq!(covered(&cluster), [(2, 8), (11, 12)]);
     assert_contains(
-        &shell(&cluster, "kvctl backup verify dest", 0),
+        &shell(&cluster, "kvctl backup verify dest", 6),
         "gap between revisions 8 and 11",
     );
     for to in ["10", &in_the_gap] {
@@ -471,15 +475,15 @@ async fn users_and_leases_are_restored_as_of_the_point_and_a_restore_can_be_reru
     assert_eq!(lines_with(&cluster, "latest.zst", "ttl_ms")[0]["ttl_ms"], 3_600_000);
     // The revision predates them, even once it has a later snapshot.
     let revision = covered(&cluster)[0].1;
-    let at_revision = format!("kvctl --yes backup restore dest --to {revision} --save at.zst");
+    let at_revision =
+        format!("kvctl --yes backup restore dest --to {revision} --earlier-users --save at.zst");
     for script in [at_revision.clone(), format!("{ONCE} --snapshot-every 1ms; {at_revision}")] {
         assert_contains(&shell(&cluster, &script, 0), "includes 6 users");
     }
-    let as_reader = "kvctl --user backup --password-file <(echo backup-key) backup run keys --once";
-    assert_contains(&shell(&cluster, as_reader, 0), "will not include users and roles");
     shell(&cluster, "kvctl backup run anonymous", 4);
 
-    let restore = format!("admin upgrade finish; kvctl backup restore dest --to {to}");
+    let restore =
+        format!("admin upgrade finish; kvctl backup restore dest --to {to} --earlier-users");
     wipe(&mut cluster, &["--limits-transaction", "8KiB"]).await;
     let interrupted = shell(&cluster, &restore, 4);
     assert_contains(&interrupted, "the restore is incomplete");

@@ -119,7 +119,10 @@ async fn backs_up_to_a_bucket_and_restores_from_it() {
         kv.put(format!("large/{n}"), value).await.unwrap();
     }
 
-    let mut first = start(&cluster, &variables, &format!("{DESTINATION} --interval 50ms"));
+    assert_contains(&shell(&cluster, &format!("{} --once", backup("run")), 2), "--no-encryption");
+    // Later runs need no option, since the backup exists.
+    let mut first =
+        start(&cluster, &variables, &format!("{DESTINATION} --interval 50ms --no-encryption"));
     wait_for_log(&mut first, "saved a snapshot");
     // The server's conditional writes decide between two processes.
     first.freeze();

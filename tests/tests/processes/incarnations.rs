@@ -114,7 +114,7 @@ async fn a_backup_follows_a_recovery_only_on_request() {
     shell(&cluster, &format!("{ONCE} {consent}; {ONCE}; {ONCE} {consent}"), 0);
     let revision = cluster.client().await.revision().await.unwrap();
     assert_eq!(covered(&cluster), [(2, 2), (revision, revision)]);
-    shell(&cluster, "kvctl backup verify dest --no-gaps", 0);
+    shell(&cluster, "kvctl backup verify dest", 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,6 +4,7 @@
 //! them and cleans them up.
 
 mod access;
+mod after_takeover;
 mod backup;
 mod backup_access;
 mod backup_age;
@@ -49,6 +50,7 @@ mod identity;
 mod import;
 mod incarnations;
 mod killed_locks;
+mod kubernetes_writes;
 mod large_reads;
 mod large_values;
 mod last_copy;

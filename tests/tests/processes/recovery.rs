@@ -3,7 +3,12 @@
 use std::fmt::Write as _;
 
 use kv_client::{Client, Consistency, prefix};
-use tests::{cluster::Cluster, programs};
+use tests::{
+    cluster::{Cluster, N1},
+    programs,
+};
+
+use crate::{backup::shell, named_members::named};
 
 async fn put_many(client: &Client, name: &str, count: usize) {
     let puts = (0..count).map(|number| {
@@ -76,4 +81,20 @@ async fn graceful_shutdown_exits_with_0_and_loses_nothing() {
         let durable: u64 = durable.expect("a field of the start").parse().unwrap();
         assert!(durable >= applied, "node {id} had up to {applied} in tables: {started}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovery_ends_the_leases_of_its_copy() {
+    let mut cluster = named(1).await;
+    cluster.start(N1);
+    cluster.wait_for_success(N1, "put k v");
+    shell(&cluster, "kvctl lease grant 1h --id 7; kvctl put holder a --lease 7", 0);
+    cluster.stop(N1);
+    cluster.recover(N1, cluster.directory(N1));
+    cluster.start(N1);
+    cluster.wait_for_value(N1, "holder", "a");
+    let old = cluster.http(N1, "/v3/lease/keepalive", r#"{"ID":7}"#);
+    shell(&cluster, "kvctl lease grant 1h --id 8", 0);
+    let new = cluster.http(N1, "/v3/lease/keepalive", r#"{"ID":8}"#);
+    assert_eq!([old, new].map(|it| it.contains(r#""TTL":"3600""#)), [false, true]);
 }

@@ -178,6 +178,9 @@ fn copy_of(release: &str, name: &str, scratch: &TempDir) -> String {
     copy.display().to_string()
 }
 
+/// These backups stopped when they were checked in.
+const ANY_AGE: [&str; 2] = ["--max-age", "1000000h"];
+
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_from_0_4_0_on_restore_keys_and_leases() {
     let scratch = TempDir::new().unwrap();
@@ -186,7 +189,8 @@ async fn backups_from_0_4_0_on_restore_keys_and_leases() {
         let (fresh, kv) = restore(release, &[kind, "restore", &path, "--skip-users"]).await;
         let leases = if release == "0.7.0" { 9 } else { 4 };
         assert_eq!(kv.leases().await.unwrap().len(), leases, "{path}");
-        kvctl(&fresh.endpoints()[0], &[kind, "verify", &path]);
+        let age: &[_] = if kind == "backup" { &ANY_AGE } else { &[] };
+        kvctl(&fresh.endpoints()[0], &[&[kind, "verify", &path], age].concat());
     }
 }
 
@@ -226,6 +230,9 @@ async fn encrypted_and_merged_backups_restore() {
         let (fresh, _kv) =
             restore(release, &["backup", "restore", backup, "--identity", key, "--skip-users"])
                 .await;
-        kvctl(&fresh.endpoints()[0], &["backup", "verify", backup, "--identity", key]);
+        kvctl(
+            &fresh.endpoints()[0],
+            &[&["backup", "verify", backup, "--identity", key][..], &ANY_AGE].concat(),
+        );
     }
 }

@@ -120,7 +120,7 @@ async fn extremes_survive_snapshots_backups_and_the_way_back_to_etcd() {
         access.grant(&name, &name).await.unwrap();
         let expected = (content(&cluster).await, shell(&cluster, LIST_ACCESS, 0));
         shell(&cluster, "admin snapshot save all.zst; admin backup run dest --once", 0);
-        shell(&cluster, "kvctl snapshot verify all.zst; kvctl backup verify dest --no-gaps", 0);
+        shell(&cluster, "kvctl snapshot verify all.zst; kvctl backup verify dest", 0);
 
         for restore in ["snapshot restore all.zst", "backup restore dest"] {
             cluster.wipe(N1);

@@ -32,7 +32,7 @@ fn list_standby(cluster: &mut Cluster, id: NodeId) {
 }
 
 /// Returns the voter 1 and its standby 2, which hold the key `k`.
-async fn voter_and_standby() -> Cluster {
+pub(crate) async fn voter_and_standby() -> Cluster {
     // A takeover needs feature level 5. Two founders reach it only once they are connected, which may be after the put.
     let mut cluster = named(1).await;
     cluster.start(N1);
@@ -194,6 +194,27 @@ async fn raft_index_of_etcd_rises_at_a_takeover() {
     cluster.start(N2);
     cluster.wait_for_success(N2, "members takeover 2 --yes");
     assert!(index(&cluster, N2) > before);
+}
+
+#[tokio::test]
+async fn backup_that_has_missed_a_takeover_is_not_valid() {
+    let mut cluster = voter_and_standby().await;
+    shell(&cluster, "admin backup run dest --once", 0);
+    cluster.kill(N1);
+    cluster.wait_for_success(N2, "members takeover 2 --yes");
+    cluster.start(N1);
+    cluster.wait_for_log(N1, "superseded by a takeover");
+    let mut old = start_backup(&cluster, N1);
+    wait_for_log(&mut old, "superseded");
+    let verify = "kvctl backup verify dest 2>&1 || true";
+    wait_for("the failure", || {
+        shell(&cluster, verify, 0).contains("has missed a takeover").then_some(())
+    });
+    shell(&cluster, "kvctl backup verify dest", 6);
+
+    let mut new = start_backup(&cluster, N2);
+    wait_for_log(&mut new, "saved a snapshot");
+    wait_for("a valid backup", || shell(&cluster, verify, 0).contains("valid: ").then_some(()));
 }
 
 #[tokio::test]

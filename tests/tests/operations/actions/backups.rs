@@ -47,7 +47,7 @@ pub(crate) fn catch_up(world: &mut World<'_>) -> Outcome<u64> {
     let revision = world.kvctl(&run)?["revision"].as_u64().unwrap_or_default();
     ensure(revision >= written, || format!("the backup ends at {revision}, before {written}"))?;
     world.backup_follows = true;
-    let gaps = if world.model.backup_may_have_gaps { "" } else { "--no-gaps" };
+    let gaps = if world.model.backup_may_have_gaps { "--allow-gaps" } else { "" };
     let verify = format!("backup verify {to} {gaps} {}", identity(world));
     let verified = eventually("the destination", || unless_unreachable(world.try_kvctl(&verify)))?;
     ensure(verified.status.success(), || text(&verified))?;

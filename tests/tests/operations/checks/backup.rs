@@ -53,7 +53,7 @@ pub(crate) fn check(world: &mut World<'_>) -> Outcome {
     sample(world);
     catch_up(world)?;
     let source = format!("{} {}", destination(world), identity(world));
-    let report = world.kvctl(&format!("backup verify {source}"))?;
+    let report = world.kvctl(&format!("backup verify {source} --allow-gaps"))?;
     let periods = report["covered"].as_array().cloned().unwrap_or_default();
     let is_covered = |sample: &&Sample| {
         let revision = Some(sample.revision);
@@ -63,7 +63,7 @@ pub(crate) fn check(world: &mut World<'_>) -> Outcome {
     };
     let (covered, missing): (Vec<_>, Vec<_>) = world.samples.iter().partition(is_covered);
     if let Some(Sample { revision, .. }) = missing.iter().find(|it| !it.may_be_lost) {
-        let verified = world.try_kvctl(&format!("backup verify {source} --no-gaps"));
+        let verified = world.try_kvctl(&format!("backup verify {source}"));
         ensure(verified.status.code() == Some(6), || {
             format!("revision {revision} is in no reported gap: {report}")
         })?;
