@@ -81,9 +81,9 @@ async fn a_restore_brings_back_withdrawn_access_only_on_request() {
         shell(&cluster, "admin backup restore dest --to 2 --earlier-users; admin role list", 0);
     for part in [
         "revoked:user:",
-        "the removed user certificate",
-        "an earlier password of ci",
-        "the role builds of ci",
+        "undoing a later change: the user certificate was removed",
+        "the password of the user ci was changed",
+        "the user ci lost the role builds",
     ] {
         assert_contains(&said, part);
     }

@@ -19,6 +19,8 @@ pub enum Users {
     WithoutWithdrawn,
     /// Exactly those of that state.
     Earlier,
+    /// The same, for a caller that restores only keys.
+    Unwanted,
 }
 
 /// Applies the backup's later withdrawals to `access`, which is at least as new as the segment `first`.
@@ -50,10 +52,13 @@ pub(super) async fn keep_locked_out(
         *access = SavedAccess::Complete(newest, limits);
         return Ok(());
     };
-    let mut kept = match users {
-        Users::WithoutWithdrawn => without_withdrawn(restored, &newest),
-        Users::Earlier => restored.clone(),
-    };
+    let narrowed = without_withdrawn(restored, &newest);
+    if users == Users::Earlier {
+        for change in access_changes((restored, &[]), (&narrowed, &[])) {
+            from.note(&format!("undoing a later change: {change}"));
+        }
+    }
+    let mut kept = if users == Users::WithoutWithdrawn { narrowed } else { restored.clone() };
     if kept.enabled && restored.users.iter().any(is_root) && !kept.users.iter().any(is_root) {
         return Err(refused(
             "this state needs a login, but every user with the role root was removed later",

@@ -142,7 +142,7 @@ impl Backup {
 
     /// Returns the first line of the restored state, and the warnings.
     async fn restore(&self, target: Target) -> (Head, String) {
-        self.restore_with(target, Users::Earlier).await
+        self.restore_with(target, Users::Unwanted).await
     }
 
     async fn restore_with(&self, target: Target, users: Users) -> (Head, String) {

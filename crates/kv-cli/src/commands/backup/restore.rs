@@ -35,8 +35,11 @@ pub(super) async fn restore(global: &Global, args: BackupRestore) -> Result<(), 
     let target = Target::from(args.to.map(When::here));
     let RestoreOptions { keys, prefixes, all, skip_users, .. } = &args.options;
     let is_keys_only = *skip_users || *all || !keys.is_empty() || !prefixes.is_empty();
-    let users =
-        if args.earlier_users || is_keys_only { Users::Earlier } else { Users::WithoutWithdrawn };
+    let users = match (is_keys_only, args.earlier_users) {
+        (true, _) => Users::Unwanted,
+        (false, true) => Users::Earlier,
+        (false, false) => Users::WithoutWithdrawn,
+    };
     let rebuilt = rebuild(&from, &catalog, target, users).await?;
     let revision = rebuilt.head.revision;
     narrate(&format!("rebuilt revision {revision}, as of {}", time_text(rebuilt.time_ms)));
