@@ -88,6 +88,10 @@ async fn a_restore_brings_back_withdrawn_access_only_on_request() {
         assert_contains(&said, part);
     }
     assert_eq!(["ci's", "new"].map(|it| logs_in(&cluster, it)), [true, false]);
+
+    wipe(&mut cluster, &[]).await;
+    let said = shell(&cluster, "admin backup restore dest --to 2 --skip-users; admin role list", 0);
+    assert!(said.contains("revoked:user:") && !said.contains("undoing"), "{said}");
     cluster.stop(node(1));
     let (server, data) = (cluster.programs().node.display(), cluster.directory(node(1)).display());
     let back = format!("{server} migrate back --data-dir {data}");
