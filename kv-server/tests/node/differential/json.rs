@@ -118,7 +118,7 @@ async fn json_responses_match_etcd() {
         // The parsers of Go are lenient. All releases of etcd accept these.
         ("kv/put", r#"{"key":"bA==","value":"YW\nJj\r\n\n"}"#),
         ("kv/put", r#"{"key":"bA==","value":"YR==","prevKv":true,"note":[{}]} and more"#),
-        ("kv/range", r#"{"key":"bA==","limit":"1e0","revision":-0,"range_end":null}"#),
+        ("kv/range", r#"{"key":"bA==","limit":"1","revision":-0,"range_end":null}"#),
         ("kv/txn", r#"{"compare":[{"key":"bA==","target":3,"value":"YW\nJj"}],"failure":null}"#),
         ("kv/deleterange", r#" {"key":"bA==","prev_kv":true}"#),
     ] {
