@@ -4,14 +4,23 @@ use std::time::Duration;
 
 use kv_client::{Client, ErrorKind};
 use kv_client_core::internals::{Contact, Takeovers as _};
-use kv_testbed::{Cluster, Setup, eventually, until};
-use kv_types::{LEASE_FENCE, health::Health, takeover::Leases};
+use kv_testbed::{Cluster, Links, Setup, eventually, until};
+use kv_types::{
+    LEASE_FENCE,
+    health::Health,
+    takeover::{Leases, TakeoverPlan},
+};
 use tokio::time::{Instant, sleep};
 
+use crate::secured::Secured;
 use crate::switches::{FIRST, SECOND, run, voters};
 use crate::takeovers::{MINUTE, assert_refused, kill, restart, take_over};
 
 const SECONDS: Duration = Duration::from_secs(1);
+
+async fn plan(kv: &Client) -> TakeoverPlan {
+    kv.with_timeout(MINUTE).plan_takeover(Vec::new()).await.unwrap().unwrap()
+}
 
 async fn is_renewed(kv: &Client, lease: u64) -> bool {
     kv.keep_alive(&[lease]).await.unwrap()[0].is_some()
@@ -36,13 +45,7 @@ fn refused_while_the_operator_reaches_a_missing_node() {
     run(async |cluster, kv| {
         let leader = cluster.leader().await;
         cluster.partition(&FIRST);
-        let plan = cluster
-            .client_of(4)
-            .with_timeout(MINUTE)
-            .plan_takeover(Vec::new())
-            .await
-            .unwrap()
-            .unwrap();
+        let plan = plan(&cluster.client_of(4)).await;
         let error = kv.check_fenced(&plan).await.unwrap_err();
         assert!(error.to_string().starts_with(&format!("node {leader} still leads")), "{error}");
         kill(cluster, &[1, 2]);
@@ -72,7 +75,7 @@ fn leader_counts_as_gone_after_three_seconds_of_silence() {
     run(async |cluster, _kv| {
         kill(cluster, &FIRST);
         let began = Instant::now();
-        cluster.client_of(4).with_timeout(MINUTE).plan_takeover(Vec::new()).await.unwrap().unwrap();
+        plan(&cluster.client_of(4)).await;
         assert!((3..8).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
     });
 }
@@ -89,13 +92,7 @@ fn survivors_that_lag_or_are_full_vote_only_once_they_are_ready() {
         sleep(5 * SECONDS).await;
         kill(cluster, &FIRST);
         cluster.network().heal();
-        let plan = cluster
-            .client_of(4)
-            .with_timeout(MINUTE)
-            .plan_takeover(Vec::new())
-            .await
-            .unwrap()
-            .unwrap();
+        let plan = plan(&cluster.client_of(4)).await;
         assert_eq!(Vec::from_iter(plan.delayed.iter().map(|it| it.0)), [5, 6], "{plan:?}");
         take_over(cluster, 4, &[]).await.put("key", "").await.unwrap();
         cluster.supervise(sleep(MINUTE)).await;
@@ -114,13 +111,34 @@ fn takeover_fails_if_the_cluster_accepts_no_write() {
         cluster.operate(|it| it.quota_bytes = 1);
         restart(cluster, &[1]).await;
         let kv = cluster.client_of(1).with_timeout(MINUTE);
-        let plan = kv.plan_takeover(Vec::new()).await.unwrap().unwrap();
+        let plan = plan(&kv).await;
         let error = cluster.supervise(kv.take_over(&plan, Leases::End)).await.unwrap_err();
         assert!(
             error.kind() == ErrorKind::NoSpace && error.to_string().contains("have taken over"),
             "{error}"
         );
     });
+}
+
+// The takeover ends every login, and a check can time out between that refusal and the next login.
+#[test]
+fn result_is_observed_with_a_password_however_slow_the_disks() {
+    for sync_time in (200..300).step_by(10).map(Duration::from_millis) {
+        Secured::run(5, async |secured| {
+            let (cluster, kv) = (secured.cluster, secured.client("alice").with_timeout(MINUTE));
+            cluster.converged().await;
+            kill(cluster, &[1, 2, 3]);
+            let plan = plan(&kv).await;
+            cluster
+                .network()
+                .set_links(Links { latency: Duration::from_millis(15), ..Links::default() });
+            for id in [4, 5] {
+                cluster.disk(id).set_sync_time(sync_time);
+            }
+            let result = cluster.supervise(kv.take_over(&plan, Leases::End)).await;
+            assert!(result.is_ok(), "{sync_time:?}: {result:?}");
+        });
+    }
 }
 
 #[test]
@@ -155,7 +173,7 @@ fn leases_are_kept_on_request_and_ended_by_the_next_takeover() {
         cluster.converged().await;
         kill(cluster, &FIRST);
         let kv = cluster.client_of(4).with_timeout(MINUTE);
-        let plan = kv.plan_takeover(Vec::new()).await.unwrap().unwrap();
+        let plan = plan(&kv).await;
         cluster.supervise(kv.take_over(&plan, Leases::Keep)).await.unwrap();
         assert!(cluster.supervise(is_renewed(&kv, lease)).await);
         kill(cluster, &[5, 6]);

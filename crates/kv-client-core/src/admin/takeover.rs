@@ -108,11 +108,15 @@ impl Takeovers for Client {
         .await?;
         let deadline = Instant::now() + self.default_timeout();
         let mut elected_at = None;
+        // The takeover ends every login.
+        let is_final = |error: &Error| {
+            error.kind() == ErrorKind::Denied && !self.directory().can_log_in_again()
+        };
         let members = loop {
             match self.finish_takeover(&first, &plan.voters, &mut elected_at).await {
                 Ok(Some(members)) => break members,
                 Ok(None) => {}
-                Err(error) if error.kind() != ErrorKind::Denied && Instant::now() < deadline => {}
+                Err(error) if !is_final(&error) && Instant::now() < deadline => {}
                 Err(error) => {
                     let message =
                         format!("the takeover has begun, but its outcome is unknown: {error}");

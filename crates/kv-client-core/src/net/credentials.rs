@@ -150,6 +150,11 @@ impl Credentials {
         Some(self.0.lock().token.expose().clone()).filter(|token| !token.is_empty())
     }
 
+    /// Returns whether they have a password or key, and so outlast a login.
+    pub(crate) fn has_secret(&self) -> bool {
+        !self.0.lock().secret.expose().is_empty()
+    }
+
     /// Authenticates a new connection.
     pub(crate) async fn log_in(&self, connection: &mut Connection<AnyNode>) -> Result<(), Refused> {
         let (by_token, by_secret) = {

@@ -293,6 +293,11 @@ impl Directory {
         self.outage.subscribe()
     }
 
+    /// Returns whether the client logs in again after its login has ended.
+    pub(crate) fn can_log_in_again(&self) -> bool {
+        self.credentials.as_ref().is_some_and(Credentials::has_secret)
+    }
+
     /// Returns whether the only nodes that respond have been superseded by a takeover.
     pub fn is_superseded(&self) -> bool {
         let endpoints = self.endpoints();
