@@ -175,7 +175,7 @@ pub mod internals {
             keys::value_too_large,
             many::read_together,
             operation::mismatch,
-            transaction::as_put,
+            transaction::as_sent,
             ttl::LeaseHistory,
         },
         net::{

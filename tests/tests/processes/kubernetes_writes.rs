@@ -129,5 +129,13 @@ async fn commands_that_write_one_revision_refuse_several_objects() {
     // A manifest that an application keeps is no object of the API server.
     shell(&cluster, "admin apply pods.json --prefix /manifests/", 0);
     shell(&cluster, "admin del --prefix /manifests/", 0);
-    assert_eq!(cluster.client().await.revision().await.unwrap(), 3);
+    let kv = cluster.client().await;
+    assert_eq!(kv.revision().await.unwrap(), 3);
+
+    put_objects(&kv).await;
+    let delete = |paths: &str, code| {
+        shell(&cluster, &format!("printf 'then del /registry/%s\\n' {paths} | admin txn"), code)
+    };
+    assert_contains(&delete("pods/shop/pod pods/shop/other", 2), "would share a revision");
+    delete("pods/shop/pod missing", 0);
 }

@@ -80,8 +80,8 @@ pub(crate) struct Get {
 pub(crate) struct Del {
     /// Key.
     pub(crate) key: Option<OsString>,
-    /// Delete all keys that start with P, in one revision; asks for confirmation. May take five
-    /// minutes, unless --timeout is given.
+    /// Delete all keys that start with P, in one revision except for Kubernetes' objects; asks for
+    /// confirmation. May take five minutes, unless --timeout is given.
     #[arg(long, value_name = "P", value_parser = Prefix::narrow_parser("pass --all instead"))]
     pub(crate) prefix: Option<Prefix>,
     /// Delete every key in the store, likewise.

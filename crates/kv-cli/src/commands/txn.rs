@@ -3,19 +3,21 @@
 use std::io::{self, Read as _};
 use std::path::PathBuf;
 
-use kv_client_core::internals::as_put;
 use kv_client_core::{
-    all,
+    Client, all,
+    internals::as_sent,
+    only,
     transaction::{
         Committed, Operation, OperationResult, Subject, count, delete, delete_range, each_of,
         either, get, key, put, range,
     },
 };
 use kv_jsonl::{Fields, Object, lines::strip_bom};
-use kv_types::{Compare, KeyRange};
+use kv_kubernetes::{DEFAULT_ROOT, is_object};
+use kv_types::{Compare, KeyRange, TransactionOperation};
 use serde_json::Value;
 
-use super::client;
+use super::{client, steps::Objects};
 use crate::args::{Format, Global, Prefix};
 use crate::failure::Failure;
 use crate::json::continuation;
@@ -47,16 +49,16 @@ pub(crate) async fn txn(global: &Global, file: Option<PathBuf>) -> Result<(), Fa
     let Parsed { when, then, otherwise, in_order } = parsed
         .and_then(not_empty)
         .map_err(|error| Failure::usage(format!("transaction: {error}"), HELP))?;
-    let is_object = |it: &&Operation| {
-        as_put(it).is_some_and(|(key, value)| kv_kubernetes::is_object(key, value))
-    };
-    if [&then, &otherwise].iter().any(|branch| branch.iter().filter(is_object).count() > 1) {
+    let kv = client(global)?;
+    if objects_changed(&kv, [&then, &otherwise].map(|it| it.iter().map(as_sent).collect())).await?
+        > 1
+    {
         return Err(Failure::usage(
             "transaction: several objects of Kubernetes would share a revision, so its controllers could miss some",
-            "write them with `kvctl import`, or one by one",
+            "use `kvctl import` or `kvctl del --prefix`, which write them one by one",
         ));
     }
-    let transaction = client(global)?.txn().when(when).then(then).otherwise(otherwise);
+    let transaction = kv.txn().when(when).then(then).otherwise(otherwise);
     let transaction = if in_order { transaction.in_order() } else { transaction };
     let done = transaction.commit().await.map_err(Failure::Write)?;
     let view = View::of_results(global, output.format());
@@ -68,6 +70,39 @@ pub(crate) async fn txn(global: &Global, file: Option<PathBuf>) -> Result<(), Fa
     }
     output.flush()?;
     if done.succeeded { Ok(()) } else { Err(Failure::No) }
+}
+
+/// Returns the most objects of Kubernetes that one of the branches changes.
+async fn objects_changed(
+    kv: &Client,
+    branches: [Vec<&TransactionOperation>; 2],
+) -> Result<usize, Failure> {
+    // Only a read tells what a deletion removes, which is not worth its time outside the API server's tree.
+    let tree = KeyRange::prefix(DEFAULT_ROOT);
+    let deleted = async |range: &KeyRange| {
+        Objects::deletions(kv, &range.intersection(&tree)).await.map(|it| it.len())
+    };
+    let mut most = 0;
+    for branch in branches {
+        let mut count = 0;
+        for operation in branch {
+            count += match operation {
+                TransactionOperation::Put { key, value, .. } => usize::from(is_object(key, value)),
+                TransactionOperation::Delete { key, .. } => deleted(&only(key)).await?,
+                TransactionOperation::DeleteRange { range } => deleted(range).await?,
+                TransactionOperation::Transaction(nested) => {
+                    Box::pin(objects_changed(
+                        kv,
+                        [&nested.then, &nested.otherwise].map(Vec::from_iter),
+                    ))
+                    .await?
+                }
+                TransactionOperation::Get { .. } | TransactionOperation::Range { .. } => 0,
+            };
+        }
+        most = most.max(count);
+    }
+    Ok(most)
 }
 
 fn read(file: Option<PathBuf>) -> Result<Vec<u8>, Failure> {

@@ -8,7 +8,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use kv_types::{
     Check, Compare, CompareKeys, KeyRange, KeyValue, Nested, Projection, Relation, Response,
     Transaction, TransactionOperation, TransactionResult, WriteOperation,
@@ -159,11 +158,10 @@ impl Subject {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation(TransactionOperation);
 
-/// Returns the key and the value of an operation that is a put.
+/// Returns an operation as it is sent.
 #[must_use]
-pub const fn as_put(operation: &Operation) -> Option<(&Bytes, &Bytes)> {
-    let TransactionOperation::Put { key, value, .. } = &operation.0 else { return None };
-    Some((key, value))
+pub const fn as_sent(operation: &Operation) -> &TransactionOperation {
+    &operation.0
 }
 
 /// Stores a value.
