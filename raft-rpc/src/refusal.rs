@@ -3,7 +3,10 @@
 use std::fmt;
 
 use kv_net::Port;
-use kv_types::Versions;
+use kv_types::{
+    IncarnationId, Versions,
+    takeover::{HistoryEnd, SUPERSEDED},
+};
 
 use crate::{ClusterId, Purpose, StorageId};
 
@@ -95,6 +98,9 @@ pub enum Refusal {
         /// The index of the entry that removed it.
         at: u64,
     },
+    /// A takeover has superseded the node. It says so from protocol version 13 on.
+    #[error("is {SUPERSEDED}")]
+    Superseded(HistoryEnd),
     /// A reason added after release 0.1.0, such as [`Refusal::COPY`], or one that this release does not know. These
     /// share a variant because programs written against 0.1.0 match the enum exhaustively.
     #[error("{}", describe_code(*code))]
@@ -112,9 +118,6 @@ fn describe_code(code: u8) -> String {
     if (Refusal::Unknown { code }) == Refusal::TLS_REQUIRED {
         return "takes only connections with TLS".to_owned();
     }
-    if (Refusal::Unknown { code }) == Refusal::SUPERSEDED {
-        return format!("is {}", kv_types::takeover::SUPERSEDED);
-    }
     format!("refused with code {code}, which this version does not know")
 }
 
@@ -124,9 +127,6 @@ impl Refusal {
 
     /// The node only accepts TLS connections.
     pub const TLS_REQUIRED: Self = Self::Unknown { code: 13 };
-
-    /// A takeover has superseded the node. It says so from protocol version 13 on.
-    pub const SUPERSEDED: Self = Self::Unknown { code: 14 };
 
     /// Returns the wire fields: code, found and expected.
     pub(crate) fn numbers(self) -> (u8, u128, u128) {
@@ -143,6 +143,7 @@ impl Refusal {
             Self::Busy { limit } => (9, 0, limit.into()),
             Self::Stopping => (10, 0, 0),
             Self::Removed { node, at } => (11, node.into(), at.into()),
+            Self::Superseded(end) => (14, end.incarnation.0.into(), end.revision.into()),
             Self::Unknown { code } => (code, 0, 0),
         }
     }
@@ -166,6 +167,10 @@ impl Refusal {
             9 => Self::Busy { limit: small(expected) },
             10 => Self::Stopping,
             11 => Self::Removed { node: small(found), at: small(expected) },
+            14 => Self::Superseded(HistoryEnd {
+                incarnation: IncarnationId(small(found)),
+                revision: small(expected),
+            }),
             code => Self::Unknown { code },
         })
     }

@@ -87,7 +87,7 @@ pub use kv_node::{
     base::{
         account::{Account, Charge},
         body_memory::BodyMemory,
-        client_gate::{ClientGate, superseded_refusal},
+        client_gate::ClientGate,
         holds::{HOLD_TIME, Hold},
         memory::{MemoryBudget, MemoryUse},
         offload::Offload,

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{AccessBackup, Growing, Limit, Response, SUPERSEDED_VERSION, TAKEOVER_VERSION};
+use crate::{
+    AccessBackup, Growing, IncarnationId, Limit, Response, SUPERSEDED_VERSION, TAKEOVER_VERSION,
+};
 
 /// The terms that a takeover skips at least, for the elections that the lost nodes may hold unknown to the survivors.
 pub const TERM_MARGIN: u64 = 10_000;
@@ -67,6 +69,23 @@ impl TakeoverRequest {
     #[must_use]
     pub const fn is_write(&self) -> bool {
         matches!(self, Self::Start { .. } | Self::StartEndingLeases { .. } | Self::Rejoin(_))
+    }
+}
+
+/// The last revision of a superseded node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct HistoryEnd {
+    /// The incarnation that it belongs to.
+    pub incarnation: IncarnationId,
+    /// The revision.
+    pub revision: u64,
+}
+
+impl HistoryEnd {
+    /// Returns whether `revision` of `incarnation` is from after the takeover, which has skipped all that the old site can reach.
+    #[must_use]
+    pub fn precedes(self, incarnation: IncarnationId, revision: u64) -> bool {
+        incarnation != self.incarnation && revision > self.revision
     }
 }
 

@@ -327,7 +327,7 @@ impl LinkTask {
                         // A peer that is starting, stopping or superseded is no cause for alarm.
                         let mut refusals = errors.iter().filter_map(ConnectError::refusal);
                         if refusals
-                            .any(|it| ![Refusal::Stopping, Refusal::SUPERSEDED].contains(&it))
+                            .any(|it| !matches!(it, Refusal::Stopping | Refusal::Superseded(_)))
                         {
                             tracing::error!(peer = self.peer.get(), address = %self.address, %reason, "peer refused the connection or has an unexpected identity; redialling");
                         } else {

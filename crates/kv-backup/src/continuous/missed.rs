@@ -4,6 +4,7 @@
 //! means nothing once any writer has got further.
 
 use bytes::Bytes;
+use kv_types::takeover::HistoryEnd;
 
 use super::catalog::Catalog;
 use super::destination::Destination;
@@ -11,10 +12,16 @@ use crate::error::BackupError;
 
 const FOLDER: &str = "missed";
 
-/// Records that the backup ends before a takeover.
-pub(super) async fn record(to: &Destination) -> Result<(), BackupError> {
+/// Records that the backup ends before the takeover that has superseded a node at `end`, unless another writer has followed that.
+pub(super) async fn record(to: &Destination, end: HistoryEnd) -> Result<(), BackupError> {
     let catalog = Catalog::read_existing(to).await?;
-    let (_revision, until_ms) = catalog.end(catalog.newest_intact(to).await?.as_ref());
+    let newest = catalog.newest_intact(to).await?;
+    if newest.as_ref().is_some_and(|it| {
+        end.precedes(it.header.incarnation.unwrap_or_default(), it.header.revision)
+    }) {
+        return Ok(());
+    }
+    let (_revision, until_ms) = catalog.end(newest.as_ref());
     to.create(&format!("{FOLDER}/{until_ms}"), Bytes::new()).await.map(drop)
 }
 

@@ -12,7 +12,6 @@ use super::destination::Destination;
 use super::index::Index;
 use super::missed;
 use super::recorder::{HEARTBEAT, RecordOptions, Recorder, Stop, recovered_incarnation};
-use super::segment::Header;
 use crate::Warning;
 use crate::error::BackupError;
 use crate::slot::Slot;
@@ -51,35 +50,23 @@ pub async fn record(
     };
     tokio::select! {
         result = runner.run() => result,
-        never = watch_for_takeover(&kv, &destination, options.interval) => never,
+        never = watch_for_takeover(&kv, &destination) => never,
     }
 }
 
 /// Records in the destination whenever the node turns out to be superseded. The cluster is out of reach then, and cannot report it.
-async fn watch_for_takeover(kv: &Client, destination: &Destination, interval: Duration) -> ! {
-    let mut is_recorded = false;
+async fn watch_for_takeover(kv: &Client, destination: &Destination) -> ! {
+    let mut recorded = None;
     loop {
         sleep(SUPERSEDED_POLL).await;
-        is_recorded &= kv.directory().is_superseded();
-        if is_recorded || !kv.directory().is_superseded() {
+        let Some(end) = kv.directory().superseded_at().filter(|it| recorded != Some(*it)) else {
             continue;
+        };
+        match missed::record(destination, end).await {
+            Ok(()) => recorded = Some(end),
+            Err(_unreachable) => sleep(HEARTBEAT).await,
         }
-        if may_have_followed(destination).await {
-            index_stops(destination, interval).await;
-        }
-        is_recorded = kv.directory().is_superseded() && missed::record(destination).await.is_ok();
-        sleep(HEARTBEAT).await;
     }
-}
-
-/// Returns whether a writer at the other site may have followed the takeover already.
-async fn may_have_followed(destination: &Destination) -> bool {
-    newest_header(destination).await.is_ok_and(|it| it.is_some_and(|it| it.is_recovered))
-}
-
-async fn newest_header(destination: &Destination) -> Result<Option<Header>, BackupError> {
-    let catalog = Catalog::read(destination).await?;
-    Ok(catalog.newest_intact(destination).await?.map(|it| it.header))
 }
 
 /// Brings the backup up to date. Returns its newest revision, and the time until which that is current.
@@ -105,9 +92,9 @@ pub async fn record_once(
             Ok(position) => return Ok(position),
             Err(Stop::Pruned) => {}
             Err(Stop::Refused(failure) | Stop::Failed(failure)) => {
-                if kv.directory().is_superseded() && !may_have_followed(destination).await {
+                if let Some(end) = kv.directory().superseded_at() {
                     // The failure to report is the other one.
-                    drop(missed::record(destination).await);
+                    drop(missed::record(destination, end).await);
                 }
                 slot.report_failure(&failure).await;
                 return Err(failure);
@@ -227,13 +214,17 @@ impl Runner {
 
     /// Completes if the destination lacks the cluster's latest takeover. Its writer may be at the old site, and never stop.
     async fn missed_takeover(&self) {
+        let saved_incarnation = async || -> Result<_, BackupError> {
+            let catalog = Catalog::read(&self.destination).await?;
+            Ok(catalog.newest_intact(&self.destination).await?.and_then(|it| it.header.incarnation))
+        };
         let mut followed = None;
         loop {
             sleep(HEARTBEAT).await;
             // Each request to a bucket is paid for, so it is read only once for each takeover.
             if let Ok(Some(id)) = recovered_incarnation(&self.kv).await
                 && followed != Some(id)
-                && let Ok(saved) = newest_header(&self.destination).await.map(|it| it?.incarnation)
+                && let Ok(saved) = saved_incarnation().await
             {
                 if saved != Some(id) {
                     return;
@@ -243,32 +234,28 @@ impl Runner {
         }
     }
 
+    /// Waits until the index stops advancing.
     async fn stand_by(&self) {
         self.destination.note(&format!(
             "another process is writing to {}; standing by",
             self.destination.name()
         ));
-        index_stops(&self.destination, self.options.interval).await;
-    }
-}
-
-/// Waits until the index stops advancing. `interval` is the pause between the rounds of its writer.
-async fn index_stops(destination: &Destination, interval: Duration) {
-    let position = |index: Option<Index>| index.map(|index| (index.segment, index.until_ms));
-    let (mut previous, mut missed) = (position(Index::read(destination).await.ok()), 0);
-    // Reading each index of a bucket in turn takes the fewest requests, but must not fall behind the writer.
-    let keeps_pace = !destination.is_directory() && interval <= HEARTBEAT;
-    let mut polled = Instant::now();
-    while missed < MISSED_HEARTBEATS {
-        sleep(HEARTBEAT.max(interval)).await;
-        // After a suspension, old indexes would pass for heartbeats.
-        let is_on_time = mem::replace(&mut polled, Instant::now()).elapsed() < 2 * HEARTBEAT;
-        // A heartbeat is often a little late, which is no reason to pay for a search of the bucket.
-        let current = match missed == 0 && keeps_pace && is_on_time {
-            true => position(Index::read_next(destination).await).or(previous),
-            false => position(Index::read(destination).await.ok()),
-        };
-        missed = if current == previous { missed + 1 } else { 0 };
-        previous = current;
+        let position = |index: Option<Index>| index.map(|index| (index.segment, index.until_ms));
+        let (mut previous, mut missed) = (position(Index::read(&self.destination).await.ok()), 0);
+        // Reading each index of a bucket in turn takes the fewest requests, but must not fall behind the writer.
+        let keeps_pace = !self.destination.is_directory() && self.options.interval <= HEARTBEAT;
+        let mut polled = Instant::now();
+        while missed < MISSED_HEARTBEATS {
+            sleep(HEARTBEAT.max(self.options.interval)).await;
+            // After a suspension, old indexes would pass for heartbeats.
+            let is_on_time = mem::replace(&mut polled, Instant::now()).elapsed() < 2 * HEARTBEAT;
+            // A heartbeat is often a little late, which is no reason to pay for a search of the bucket.
+            let current = match missed == 0 && keeps_pace && is_on_time {
+                true => position(Index::read_next(&self.destination).await).or(previous),
+                false => position(Index::read(&self.destination).await.ok()),
+            };
+            missed = if current == previous { missed + 1 } else { 0 };
+            previous = current;
+        }
     }
 }

@@ -80,7 +80,7 @@ impl Survey {
                 }
             }
             if enough(&survey) || direct.is_empty() && (relays.is_empty() || missing.is_empty()) {
-                let superseded = endpoints.iter().filter(|it| it.is_superseded());
+                let superseded = endpoints.iter().filter(|it| it.superseded_at().is_some());
                 survey.superseded = superseded.map(|it| it.address.clone()).collect();
                 return survey;
             }

@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use kv_types::takeover::HistoryEnd;
 use kv_types::{NodeStatus, first_release};
 use parking_lot::{Mutex, RwLock};
 use raft_rpc::{ClusterId, Hello, StorageId};
@@ -94,8 +95,8 @@ impl Endpoint {
         self.links.iter().any(Link::is_connected)
     }
 
-    pub(crate) fn is_superseded(&self) -> bool {
-        !self.is_connected() && self.links.iter().any(Link::is_superseded)
+    pub(crate) fn superseded_at(&self) -> Option<HistoryEnd> {
+        self.links.iter().find_map(Link::superseded_at).filter(|_| !self.is_connected())
     }
 
     fn is_broken(&self) -> bool {
@@ -298,11 +299,11 @@ impl Directory {
         self.credentials.as_ref().is_some_and(Credentials::has_secret)
     }
 
-    /// Returns whether the only nodes that respond have been superseded by a takeover.
-    pub fn is_superseded(&self) -> bool {
+    /// Returns the end of their history, if the only nodes that respond have been superseded by a takeover.
+    pub fn superseded_at(&self) -> Option<HistoryEnd> {
         let endpoints = self.endpoints();
-        endpoints.iter().any(|it| it.is_superseded())
-            && !endpoints.iter().any(|it| it.is_connected())
+        let end = endpoints.iter().filter_map(|it| it.superseded_at()).max_by_key(|it| it.revision);
+        end.filter(|_| !endpoints.iter().any(|it| it.is_connected()))
     }
 
     pub(crate) fn endpoints(&self) -> Vec<Arc<Endpoint>> {

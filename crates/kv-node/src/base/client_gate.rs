@@ -3,7 +3,7 @@
 use kv_config::operations::OperationsConfig;
 use kv_types::{
     EtcdImport, SUPERSEDED_VERSION,
-    takeover::{SUPERSEDED, SUPERSEDED_ADVICE},
+    takeover::{HistoryEnd, SUPERSEDED, SUPERSEDED_ADVICE},
 };
 use parking_lot::Mutex;
 use raft_rpc::{Hello, Refusal, Refused};
@@ -14,34 +14,23 @@ pub(crate) fn superseded() -> String {
     format!("{SUPERSEDED}: {SUPERSEDED_ADVICE}")
 }
 
-/// Returns what a superseded node tells the sender of a handshake.
-#[must_use]
-pub fn superseded_refusal(theirs: &Hello) -> Refused {
-    match theirs.versions.highest {
-        SUPERSEDED_VERSION.. => {
-            Refused { refusal: Refusal::SUPERSEDED, advice: Some(SUPERSEDED_ADVICE.to_owned()) }
-        }
-        _ => Refused { refusal: Refusal::Stopping, advice: Some(format!("is {}", superseded())) },
-    }
-}
-
 /// Decides whether a node accepts clients. While it is closed, the node takes part in consensus, but is not ready.
 #[derive(Debug)]
 pub struct ClientGate {
     /// The node's activity while the gate is closed, as a phrase that follows "is".
     closed: watch::Sender<Option<String>>,
     import: Mutex<Option<EtcdImport>>,
-    is_superseded: bool,
+    /// Set if a takeover has superseded the node.
+    end: Option<HistoryEnd>,
 }
 
 impl ClientGate {
-    pub(crate) fn new(settings: &OperationsConfig, is_superseded: bool) -> Self {
-        let closed = is_superseded
-            .then(superseded)
-            .or(settings.holds_clients.then(|| "starting".to_owned()));
+    pub(crate) fn new(settings: &OperationsConfig, end: Option<HistoryEnd>) -> Self {
+        let closed =
+            end.map(|_| superseded()).or(settings.holds_clients.then(|| "starting".to_owned()));
         Self {
             closed: watch::Sender::new(closed),
-            is_superseded,
+            end,
             import: Mutex::new(settings.etcd_import.clone()),
         }
     }
@@ -55,18 +44,33 @@ impl ClientGate {
     /// Returns whether a takeover has superseded the node, in which case the gate never opens.
     #[must_use]
     pub const fn is_superseded(&self) -> bool {
-        self.is_superseded
+        self.end.is_some()
+    }
+
+    /// Returns what the node tells the sender of a handshake, if it is superseded.
+    #[must_use]
+    pub fn superseded_refusal(&self, theirs: &Hello) -> Option<Refused> {
+        let end = self.end?;
+        Some(match theirs.versions.highest {
+            SUPERSEDED_VERSION.. => Refused {
+                refusal: Refusal::Superseded(end),
+                advice: Some(SUPERSEDED_ADVICE.to_owned()),
+            },
+            _ => {
+                Refused { refusal: Refusal::Stopping, advice: Some(format!("is {}", superseded())) }
+            }
+        })
     }
 
     /// Closes the gate to new connections. Returns whether `activity` differs from the previous one.
     pub fn close(&self, activity: &str) -> bool {
-        !self.is_superseded
+        !self.is_superseded()
             && self.closed.send_replace(Some(activity.to_owned())).as_deref() != Some(activity)
     }
 
     /// Opens the gate.
     pub fn open(&self) {
-        if !self.is_superseded {
+        if !self.is_superseded() {
             self.closed.send_replace(None);
         }
     }

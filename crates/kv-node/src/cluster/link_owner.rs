@@ -105,7 +105,7 @@ impl LinkOwner for Owner {
         {
             tracing::warn!(target: LOG_TARGET, peer = peer.get(), error = "cluster ID mismatch", "ignored streaming request; ID mismatch");
         }
-        if refusal == Refusal::SUPERSEDED && is_member {
+        if matches!(refusal, Refusal::Superseded(_)) && is_member {
             self.cluster.superseded.lock().insert(peer, Instant::now());
         }
         if let Refusal::Generation { expected, .. } = refusal

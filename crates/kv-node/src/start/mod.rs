@@ -354,6 +354,10 @@ fn local_node(
     let import = env.settings.load().etcd_import.as_ref().map(|it| it.stage);
     let is_new = replica.report.formatted || import.is_some_and(|it| it != ImportStage::Done);
     let has_list = config.join.is_some() && members.peers.is_empty();
+    let superseded_at = takeovers.successor().map(|_| kv_types::takeover::HistoryEnd {
+        incarnation: replica.state_reader.backups().incarnation_id(),
+        revision: replica.state_reader.applied().revision,
+    });
     let mut local = LocalNode {
         id: config.node_id,
         listed: if has_list { config.initial_cluster.clone() } else { BTreeMap::new() },
@@ -380,8 +384,8 @@ fn local_node(
         events: EventLog::open(Arc::clone(&env.vfs), &config.data_dir),
         jobs,
         token_witnesses: None.into(),
-        client_gate: ClientGate::new(&env.settings.load(), takeovers.successor().is_some()),
-takeovers,
+        client_gate: ClientGate::new(&env.settings.load(), superseded_at),
+        takeovers,
         clock,
         lifecycle: Lifecycle::new(),
     };

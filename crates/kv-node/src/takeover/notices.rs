@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{LOG_TARGET, Takeovers};
 use crate::{
-    base::client_gate::{superseded, superseded_refusal},
+    base::client_gate::superseded,
     discovery::{QUERY_TIMEOUT, Query, Reply, message},
 };
 
@@ -52,18 +52,19 @@ impl Takeovers {
             self.cluster.record_generation(node, vec![address], theirs.generation);
         }
         let (record, found) = (&self.local.takeovers, theirs.generation);
-        Err(match record.successor() {
-            Some(successor) if !successor.includes(found) || found == successor.generation() => {
-                superseded_refusal(theirs)
-            }
-            // A superseded node passes the news on to those that cannot reach the new generation.
-            successor => Refused {
-                refusal: Refusal::Generation {
-                    found,
-                    expected: successor.unwrap_or(&record.lineage).generation(),
-                },
-                advice: Some("one of the two has missed a takeover".to_owned()),
+        let successor = record.successor();
+        // A superseded node passes the news on to those that cannot reach the new generation.
+        if successor.is_some_and(|it| !it.includes(found) || found == it.generation())
+            && let Some(refused) = self.local.client_gate.superseded_refusal(theirs)
+        {
+            return Err(refused);
+        }
+        Err(Refused {
+            refusal: Refusal::Generation {
+                found,
+                expected: successor.unwrap_or(&record.lineage).generation(),
             },
+            advice: Some("one of the two has missed a takeover".to_owned()),
         })
     }
 

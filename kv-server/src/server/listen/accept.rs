@@ -293,10 +293,8 @@ impl Acceptor {
         // A stopping node would read no request, and the client could not tell whether it had.
         let is_stopping = port == Port::Client && self.service.view().is_stopping();
         if let Some(activity) = closed.as_deref().or(is_stopping.then_some("stopping")) {
-            admitted = admitted.and(Err(match self.service.view().client_gate().is_superseded() {
-                true => kv_service::superseded_refusal(&theirs),
-                false => not_serving(activity),
-            }));
+            let superseded = self.service.view().client_gate().superseded_refusal(&theirs);
+            admitted = admitted.and(Err(superseded.unwrap_or_else(|| not_serving(activity))));
         }
         let response = Hello { purpose: theirs.purpose, ..ours };
         if let Err(refused) = admitted {

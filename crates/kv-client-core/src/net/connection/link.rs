@@ -94,8 +94,8 @@ impl Link {
         self.shared.is_exposed.load(Ordering::Acquire)
     }
 
-    pub(crate) fn is_superseded(&self) -> bool {
-        self.shared.is_superseded.load(Ordering::Acquire)
+    pub(crate) fn superseded_at(&self) -> Option<kv_types::takeover::HistoryEnd> {
+        *self.shared.superseded_at.lock()
     }
 
     pub(crate) fn is_broken(&self) -> bool {

@@ -98,8 +98,8 @@ struct LinkShared {
     /// True if the last connection was unfit for secrets.
     is_exposed: AtomicBool,
     failure: Mutex<Option<String>>,
-    /// True if the last attempt to connect has found a node that a takeover has superseded.
-    is_superseded: AtomicBool,
+    /// Set if the last attempt to connect has found a node that a takeover has superseded.
+    superseded_at: Mutex<Option<kv_types::takeover::HistoryEnd>>,
     /// The reason for the state [`INCOMPATIBLE`].
     incompatible: Mutex<Option<Incompatible>>,
     /// The number of batches completed, over all connections of this link.
@@ -151,8 +151,12 @@ impl Task {
                 connect_node(&*dialer.connector, &self.address, expected, &options).await;
             self.shared.is_dialling.store(false, Ordering::Release);
             let refusal = connected.as_ref().err().and_then(raft_rpc::ConnectError::refusal);
-            let is_superseded = refusal == Some(raft_rpc::Refusal::SUPERSEDED);
-            self.shared.is_superseded.store(is_superseded, Ordering::Release);
+            *self.shared.superseded_at.lock() =
+                if let Some(raft_rpc::Refusal::Superseded(end)) = refusal {
+                    Some(end)
+                } else {
+                    None
+                };
             match connected {
                 Ok(mut connection) => {
                     if let Some(theirs) = connection.server.cluster {
