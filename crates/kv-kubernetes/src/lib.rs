@@ -15,6 +15,7 @@ mod deletion;
 mod frame;
 mod manifest;
 mod metadata;
+mod samples;
 mod schema;
 #[cfg(test)]
 mod tests;
@@ -27,6 +28,7 @@ use serde_json::Value;
 pub use self::{
     deletion::Deletion,
     metadata::{DEFAULT_ROOT, is_being_deleted},
+    samples::Samples,
     tree::{Node, Secrets},
     writer::{UnknownFormat, Writer, is_object},
 };

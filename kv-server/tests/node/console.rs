@@ -545,10 +545,10 @@ fn objects_of_kubernetes_are_deleted_and_restored_one_by_one() {
             .await
             .unwrap();
         }
-        let after = kv.revision().await.unwrap();
+        let after = kv.put("/registry/other", "").await.unwrap().revision;
         visitor.json(&format!("DELETE /api/keys?prefix=/registry/&revision={after}"), b"").await;
         let upto = kv.revision().await.unwrap();
-        assert_eq!(upto, after + 2);
+        assert_eq!(upto, after + 3);
         visitor
             .json(
                 &format!(
@@ -558,6 +558,6 @@ fn objects_of_kubernetes_are_deleted_and_restored_one_by_one() {
             )
             .await;
         let items = kv.range(prefix("/registry/")).await.unwrap().items;
-        assert_eq!(Vec::from_iter(items.iter().map(|it| it.mod_revision - upto)), [2, 1]);
+        assert_eq!(Vec::from_iter(items.iter().map(|it| it.mod_revision - upto)), [1, 3, 2]);
     });
 }

@@ -139,3 +139,36 @@ async fn commands_that_write_one_revision_refuse_several_objects() {
     assert_contains(&delete("pods/shop/pod pods/shop/other", 2), "would share a revision");
     delete("pods/shop/pod missing", 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deletions_find_objects_under_any_root_and_behind_other_keys() {
+    let cluster = Cluster::started(programs!(), 1).await;
+    let kv = cluster.client().await;
+    for key in ["/app/1", "/app/2", "/flat/1", "/flat/2", "/registry/pods/a"] {
+        kv.put(key, "other").await.unwrap();
+    }
+    for key in ["/k8s/pods/b", "/k8s/pods/c", "/registry/pods/b", "/registry/pods/c"] {
+        kv.put(
+            key,
+            json!({ "kind": "K", "metadata": { "name": name(key), "uid": key } }).to_string(),
+        )
+        .await
+        .unwrap();
+    }
+    let delete = |key| json!({ "op": "delete", "key": key });
+    let nested = json!({ "op": "txn", "then": [delete("/k8s/pods/c")] });
+    for (then, code) in [
+        (json!([delete("/k8s/pods/b"), nested]), 2),
+        (json!([delete("/flat/1"), delete("/flat/2")]), 0),
+    ] {
+        let said =
+            shell(&cluster, &format!("echo '{}' | admin txn", json!({ "then": then })), code);
+        assert_eq!(said.contains("would share a revision"), code == 2, "{said}");
+    }
+    // Two objects, and one revision for the other keys.
+    for prefix in ["/registry/", "/"] {
+        let before = kv.revision().await.unwrap();
+        shell(&cluster, &format!("admin del --prefix {prefix}"), 0);
+        assert_eq!(kv.revision().await.unwrap() - before, 3, "{prefix}");
+    }
+}

@@ -1,6 +1,6 @@
 //! [`Step`]: the write of one key unless that has changed. [`Objects`] holds those for Kubernetes' [`Writer`].
 
-use std::cell::Cell;
+use std::{cell::Cell, future::ready};
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
@@ -9,13 +9,16 @@ use kv_client_core::{
     Client, Error, ErrorKind,
     transaction::{self as txn, Operation},
 };
-use kv_kubernetes::{DEFAULT_ROOT, UnknownFormat, Writer, is_object};
+use kv_kubernetes::{Samples, UnknownFormat, Writer, is_object};
 use kv_types::{Compare, KeyRange, KeyValue, RESTORE_MARKER};
 use kv_units::counted;
 
 use crate::failure::{Failure, failed};
 use crate::output::{escape, narrate};
 use crate::progress::Progress;
+
+/// The number of values that are read at a time to look for objects.
+const SAMPLES_MAX: usize = 256;
 
 /// The write of one key.
 #[derive(Clone, Debug)]
@@ -167,33 +170,52 @@ impl Objects {
         Ok(written.get())
     }
 
-    /// Returns the deletions of the objects in a range. It is read only if it starts with one, or its part of the default root does.
+    /// Returns the deletions of the objects in a range.
     pub(crate) async fn deletions(kv: &Client, range: &KeyRange) -> Result<Self, Failure> {
-        let starts_with_object = async |range: KeyRange| match range.is_empty() {
-            true => Ok(false),
-            false => match kv.range(range).limit(1).await {
-                Ok(page) => Ok(page.items.iter().any(|it| is_object(&it.key, &it.value))),
-                // Deleting needs no permission to read.
-                Err(error) if error.kind() == ErrorKind::Denied => Ok(false),
-                Err(error) => Err(Failure::Read(error)),
-            },
-        };
-        let mut objects = Self::new();
-        let rooted = range.intersection(&KeyRange::prefix("/"));
-        if starts_with_object(rooted.clone()).await?
-            || starts_with_object(range.intersection(&KeyRange::prefix(DEFAULT_ROOT))).await?
+        let (mut objects, rooted) = (Self::new(), range.intersection(&KeyRange::prefix("/")));
+        if !unless_denied(has_object(kv, &rooted).await)? {
+            return Ok(objects);
+        }
+        let mut items = kv.range(rooted).stream();
+        while let Some(KeyValue { key, value, mod_revision, .. }) =
+            items.try_next().await.map_err(Failure::Read)?
         {
-            let mut items = kv.range(rooted).stream();
-            while let Some(KeyValue { key, value, mod_revision, .. }) =
-                items.try_next().await.map_err(Failure::Read)?
-            {
-                objects.take(
-                    &Step { key, current: mod_revision, value: None, lease: 0 },
-                    Some(&value),
-                    0,
-                )?;
-            }
+            objects.take(
+                &Step { key, current: mod_revision, value: None, lease: 0 },
+                Some(&value),
+                0,
+            )?;
         }
         Ok(objects)
+    }
+}
+
+/// Returns whether a range has an object. Of its values, it reads only the [`Samples`].
+async fn has_object(kv: &Client, range: &KeyRange) -> Result<bool, Error> {
+    if range.is_empty() {
+        return Ok(false);
+    }
+    let mut samples = Samples::default();
+    let keys = kv.range(range.clone()).keys_only().stream().map_ok(|it| it.key);
+    let mut batches = keys.try_filter(|key| ready(samples.includes(key))).try_chunks(SAMPLES_MAX);
+    while let Some(keys) = batches.try_next().await.map_err(|it| it.1)? {
+        if count_objects(kv, keys).await? > 0 {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns how many of these keys hold an object.
+pub(crate) async fn count_objects(kv: &Client, keys: Vec<Bytes>) -> Result<usize, Error> {
+    let items = kv.get_many(keys.into_iter().filter(|key| key.starts_with(b"/"))).await?;
+    Ok(items.iter().flatten().filter(|it| is_object(&it.key, &it.value)).count())
+}
+
+/// Treats keys that the user may not read as no objects, since deleting them needs no such permission.
+pub(crate) fn unless_denied<T: Default>(result: Result<T, Error>) -> Result<T, Failure> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::Denied => Ok(T::default()),
+        result => result.map_err(Failure::Read),
     }
 }

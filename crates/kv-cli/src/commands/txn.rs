@@ -6,18 +6,20 @@ use std::path::PathBuf;
 use kv_client_core::{
     Client, all,
     internals::as_sent,
-    only,
     transaction::{
         Committed, Operation, OperationResult, Subject, count, delete, delete_range, each_of,
         either, get, key, put, range,
     },
 };
 use kv_jsonl::{Fields, Object, lines::strip_bom};
-use kv_kubernetes::{DEFAULT_ROOT, is_object};
+use kv_kubernetes::is_object;
 use kv_types::{Compare, KeyRange, TransactionOperation};
 use serde_json::Value;
 
-use super::{client, steps::Objects};
+use super::{
+    client,
+    steps::{Objects, count_objects, unless_denied},
+};
 use crate::args::{Format, Global, Prefix};
 use crate::failure::Failure;
 use crate::json::continuation;
@@ -77,30 +79,29 @@ async fn objects_changed(
     kv: &Client,
     branches: [Vec<&TransactionOperation>; 2],
 ) -> Result<usize, Failure> {
-    // Only a read tells what a deletion removes, which is not worth its time outside the API server's tree.
-    let tree = KeyRange::prefix(DEFAULT_ROOT);
-    let deleted = async |range: &KeyRange| {
-        Objects::deletions(kv, &range.intersection(&tree)).await.map(|it| it.len())
-    };
     let mut most = 0;
     for branch in branches {
-        let mut count = 0;
+        let (mut count, mut deleted) = (0, Vec::new());
         for operation in branch {
-            count += match operation {
-                TransactionOperation::Put { key, value, .. } => usize::from(is_object(key, value)),
-                TransactionOperation::Delete { key, .. } => deleted(&only(key)).await?,
-                TransactionOperation::DeleteRange { range } => deleted(range).await?,
+            match operation {
+                TransactionOperation::Put { key, value, .. } => {
+                    count += usize::from(is_object(key, value))
+                }
+                TransactionOperation::Delete { key, .. } => deleted.push(key.clone()),
+                TransactionOperation::DeleteRange { range } => {
+                    count += Objects::deletions(kv, range).await?.len()
+                }
                 TransactionOperation::Transaction(nested) => {
-                    Box::pin(objects_changed(
+                    count += Box::pin(objects_changed(
                         kv,
                         [&nested.then, &nested.otherwise].map(Vec::from_iter),
                     ))
-                    .await?
+                    .await?;
                 }
-                TransactionOperation::Get { .. } | TransactionOperation::Range { .. } => 0,
-            };
+                TransactionOperation::Get { .. } | TransactionOperation::Range { .. } => {}
+            }
         }
-        most = most.max(count);
+        most = most.max(count + unless_denied(count_objects(kv, deleted).await)?);
     }
     Ok(most)
 }

@@ -1,6 +1,7 @@
 //! A prefix as a whole: its space, its export and its deletion.
 
 use bytes::Bytes;
+use kv_kubernetes::{Samples, is_object};
 use kv_state::access::{Keys, Need};
 use kv_types::{
     AdminRequest, AdminResponse, Check, Compare, CompareKeys, Fault, Growing, KeyRange, KeyValue,
@@ -117,7 +118,7 @@ pub(super) async fn deletion(
     Ok(Some(WriteOperation::Transaction(transaction).into()))
 }
 
-/// Returns the keys of a folder, without their values, if the first one is an object of Kubernetes.
+/// Returns the keys of a folder, without their values, if one is an object of Kubernetes.
 async fn objects_in(store: &mut Store<'_>, prefix: &Bytes) -> Result<Option<Vec<KeyValue>>, Fault> {
     // Without all permissions, the one transaction is refused as a whole.
     let range = KeyRange::prefix(prefix.clone());
@@ -127,8 +128,7 @@ async fn objects_in(store: &mut Store<'_>, prefix: &Bytes) -> Result<Option<Vec<
     if !prefix.starts_with(b"/") || !may_use {
         return Ok(None);
     }
-    let first = Cursor::new(store, prefix, b"")?.next_page(store, 1, Projection::KeyValues).await?;
-    if !first.iter().flatten().any(|it| kv_kubernetes::is_object(&it.key, &it.value)) {
+    if !has_object(store, prefix).await? {
         return Ok(None);
     }
     let (mut cursor, mut items) = (Cursor::new(store, prefix, b"")?, Vec::new());
@@ -142,4 +142,19 @@ async fn objects_in(store: &mut Store<'_>, prefix: &Bytes) -> Result<Option<Vec<
         }
     }
     Ok(Some(items))
+}
+
+async fn has_object(store: &mut Store<'_>, prefix: &Bytes) -> Result<bool, Fault> {
+    let (mut cursor, mut samples) = (Cursor::new(store, prefix, b"")?, Samples::default());
+    while let Some(page) = cursor.next_page(store, OBJECTS_MAX, Projection::KeysOnly).await? {
+        for sample in page.into_iter().filter(|it| samples.includes(&it.key)) {
+            let item = Cursor::new(store, &sample.key, b"")?
+                .next_page(store, 1, Projection::KeyValues)
+                .await?;
+            if item.iter().flatten().any(|it| is_object(&it.key, &it.value)) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
