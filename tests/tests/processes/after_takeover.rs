@@ -97,29 +97,54 @@ async fn import_of_lost_writes_skips_the_keys_that_have_changed_since() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn import_notices_a_deletion_with_narrow_permissions_and_says_if_it_cannot() {
+async fn import_recreates_no_key_that_may_have_been_deleted_since() {
     let users = "echo x > secret; admin user add root < secret; admin user grant root root; admin user add app < secret
-        admin role add app; for verb in read write; do admin role allow app $verb a/; admin role allow app $verb c/; done
-        admin user grant app app";
+        admin role add app; admin role allow app read a/; admin role allow app write a/; admin user grant app app";
     let mut cluster = without_standby(users).await;
-    shell(&cluster, "kvctl put a/1 old; kvctl put c/1 old", 0);
+    shell(&cluster, "kvctl put a/1 old", 0);
     take_over(&mut cluster);
     start_superseded(&mut cluster);
-    let script =
-        "new members lost-writes > lost.jsonl; new put c/1 new; new del c/1; new auth enable";
-    at_new_site(&cluster, script, 0);
-    let import = format!(
+    let doubt = "skipped a/1, which may have been created and deleted";
+    let preview = "new import lost.jsonl --dry-run";
+    let said = at_new_site(
+        &cluster,
+        &format!("new members lost-writes > lost.jsonl; new auth enable; {preview}"),
+        1,
+    );
+    assert_contains(&said, "1 new");
+    let as_app = format!(
         "kvctl --endpoints {} --user app --password-file secret import lost.jsonl",
         cluster.endpoint(N2)
     );
-    assert_contains(&shell(&cluster, &import, 1), "skipped c/1, which was deleted");
+    assert_contains(&shell(&cluster, &as_app, 1), doubt);
 
-    let said = at_new_site(
+    at_new_site(&cluster, "new put a/1 new; new del a/1; new compact --yes $(new put b 1)", 0);
+    let said = at_new_site(&cluster, "new import lost.jsonl", 1);
+    assert!(said.contains(doubt) && said.contains("--recreate"), "{said}");
+    at_new_site(&cluster, "new get a/1", 1);
+    at_new_site(&cluster, "new import lost.jsonl --recreate; new get a/1", 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_job_records_that_it_has_missed_a_second_takeover() {
+    let mut cluster = without_standby(ONCE).await;
+    take_over(&mut cluster);
+    start_superseded(&mut cluster);
+    at_new_site(
         &cluster,
-        "new compact --yes $(new put b 1); new import lost.jsonl --dry-run",
-        1,
+        "new backup run dest --once; new members rejoin --yes; kvctl backup verify dest",
+        0,
     );
-    assert_contains(&said, "the history since the takeover is incomplete");
+    cluster.kill(N2);
+    cluster.wait_for_success(N1, "members takeover 1 --yes");
+    cluster.start(N2);
+    cluster.wait_for_success(N1, "members lost-writes");
+    assert_contains(
+        &at_new_site(&cluster, "new backup run dest --once --patience 1s || true", 0),
+        "superseded",
+    );
+    assert_contains(&shell(&cluster, "kvctl backup verify dest", 6), "has missed a takeover");
+    shell(&cluster, &format!("{ONCE}; kvctl backup verify dest"), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -38,6 +38,9 @@ pub(crate) struct Import {
     /// Also import keys that had a lease, without the lease: they never expire.
     #[arg(long)]
     pub(crate) permanent: bool,
+    /// Also write the lost keys that are missing, if the history cannot show that nobody has deleted them since the takeover.
+    #[arg(long, conflicts_with_all = ["from_etcd", "from_etcd_snapshot"])]
+    pub(crate) recreate: bool,
     /// How long to retry a line before giving up.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
     pub(crate) patience: Duration,

@@ -281,5 +281,13 @@ pub(crate) async fn deleted_since(
         Ok(())
     };
     history.replay(range, period, Stamps::Unneeded, Progress::new(None), note).await?;
-    Ok((deleted, period.0 <= after.max(1)))
+    Ok((deleted, period.0 <= after.max(1) || follows_takeover(kv, after, period.0).await?))
+}
+
+/// Returns whether a takeover has skipped from revision `after` to `revision`. Unlike a write, that leaves no time.
+async fn follows_takeover(kv: &Client, after: u64, revision: u64) -> Result<bool, Failure> {
+    let incarnation = kv.backups().await.map_err(Failure::Read)?.and_then(|it| it.incarnation);
+    let stamps = kv.stamps_of([revision]).await.map_err(Failure::Read)?;
+    Ok(incarnation.is_some_and(|it| it.parent_revision == after)
+        && stamps.iter().all(|it| it.time.is_none()))
 }

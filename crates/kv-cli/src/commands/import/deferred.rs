@@ -25,6 +25,8 @@ const BATCH_KEYS: usize = 64;
 pub(super) struct Deferred {
     keys: BTreeMap<Bytes, Wanted>,
     values: Values,
+    /// Whether to write a missing key even if the history does not show whether it was deleted.
+    recreates: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -41,8 +43,8 @@ struct Wanted {
 pub(super) type Checked = (Step, Option<KeyValue>, u64);
 
 impl Deferred {
-    pub(super) fn new() -> Self {
-        Self { keys: BTreeMap::new(), values: Values::new(0) }
+    pub(super) fn new(recreates: bool) -> Self {
+        Self { keys: BTreeMap::new(), values: Values::new(0), recreates }
     }
 
     /// Takes a line, unless it can be written at once.
@@ -76,7 +78,8 @@ impl Deferred {
         counts: &mut Counts,
         mut each: impl AsyncFnMut(Vec<Checked>, &mut Counts) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let deleted = self.created_and_deleted(kv).await?;
+        let (deleted, is_complete) = self.created_and_deleted(kv).await?;
+        let mut has_doubts = false;
         for batch in Vec::from_iter(self.keys).chunks(BATCH_KEYS) {
             let stored = kv.get_many(batch.iter().map(|(key, _)| key)).await.map_err(failed)?;
             let mut steps = Vec::new();
@@ -84,14 +87,16 @@ impl Deferred {
                 let value = self.values.get(wanted.index)?.map(|it| it.value);
                 let conflict = wanted.origin.and_then(|(after, existed)| match &now {
                     now if now.as_ref().map(|it| &it.value) == value.as_ref() => None,
-                    Some(now) => (now.mod_revision > after).then_some("written"),
-                    None => (existed || deleted.contains(key)).then_some("deleted"),
+                    Some(now) => (now.mod_revision > after).then_some("was written"),
+                    None if existed || deleted.contains(key) => Some("was deleted"),
+                    None if is_complete || self.recreates => None,
+                    None => {
+                        has_doubts = true;
+                        Some("may have been created and deleted")
+                    }
                 });
                 if let Some(change) = conflict {
-                    narrate(&format!(
-                        "skipped {}, which was {change} after the takeover",
-                        escape(key)
-                    ));
+                    narrate(&format!("skipped {}, which {change} after the takeover", escape(key)));
                     counts.conflicts += 1;
                     continue;
                 }
@@ -101,42 +106,30 @@ impl Deferred {
             }
             each(steps, counts).await?;
         }
+        if has_doubts {
+            narrate(
+                "hint: the history since the takeover is compacted, or you may not read all of it; --recreate writes the keys that are in doubt",
+            );
+        }
         Ok(())
     }
 
-    /// Returns the keys that did not exist at the takeover, but were deleted after it, as far as the history reaches.
-    async fn created_and_deleted(&self, kv: &Client) -> Result<BTreeSet<Bytes>, Failure> {
+    /// Returns the keys that did not exist at the takeover but were deleted after it, and whether those are all.
+    async fn created_and_deleted(&self, kv: &Client) -> Result<(BTreeSet<Bytes>, bool), Failure> {
         let is_new = |wanted: &Wanted| matches!(wanted.origin, Some((_, false)));
         let mut new = self.keys.iter().filter(|(_, it)| is_new(it));
-        let Some(first) = new.next() else { return Ok(BTreeSet::new()) };
-        let between = |first: &Bytes, last: &Bytes| KeyRange {
-            start: first.clone(),
-            end: Some([last, &[0][..]].concat().into()),
-        };
-        let range = between(first.0, new.next_back().unwrap_or(first).0);
-        let after = first.1.origin.map_or(0, |(after, _existed)| after);
-        let wanted = |key: &Bytes| self.keys.get(key).is_some_and(is_new);
-        let (deleted, is_complete) = match deleted_since(kv, &range, after, wanted).await {
-            // The user may have permissions for the keys, but not for those between them.
+        let Some(first) = new.next() else { return Ok((BTreeSet::new(), true)) };
+        let last = new.next_back().unwrap_or(first).0;
+        let range =
+            KeyRange { start: first.0.clone(), end: Some([last, &[0][..]].concat().into()) };
+        let origins = self.keys.values().filter(|it| is_new(it)).filter_map(|it| it.origin);
+        let after = origins.map(|(after, _existed)| after).min().unwrap_or_default();
+        match deleted_since(kv, &range, after, |key| self.keys.get(key).is_some_and(is_new)).await {
             Err(Failure::Read(error)) if error.kind() == ErrorKind::Denied => {
-                let of_key =
-                    async |key: &Bytes| deleted_since(kv, &between(key, key), after, wanted).await;
-                let each = stream::iter(self.keys.keys().filter(|key| wanted(key))).map(of_key);
-                let merge = async |(mut all, was_complete): (BTreeSet<_>, bool),
-                                   (one, is_complete)| {
-                    all.extend(one);
-                    Ok((all, was_complete && is_complete))
-                };
-                each.buffer_unordered(BATCH_KEYS).try_fold((BTreeSet::new(), true), merge).await?
+                Ok((BTreeSet::new(), false))
             }
-            found => found?,
-        };
-        if !is_complete {
-            narrate(
-                "the history since the takeover is incomplete: a key that was both created and deleted in that time counts as unchanged",
-            );
+            found => found,
         }
-        Ok(deleted)
     }
 
     pub(super) async fn write(self, kv: &Client, counts: &mut Counts) -> Result<(), Failure> {

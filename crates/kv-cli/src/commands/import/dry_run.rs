@@ -49,7 +49,7 @@ impl Run {
         }
         self.compare(batch, &mut preview, &mut totals).await?;
         let (deferred, mut counts) =
-            (mem::replace(&mut self.deferred, Deferred::new()), self.counts);
+            (mem::replace(&mut self.deferred, Deferred::new(false)), self.counts);
         let compare = async |steps: Vec<Checked>, _counts: &mut Counts| {
             let batch = steps.into_iter().map(|(step, ..)| (step.key, step.value)).collect();
             self.compare(batch, &mut preview, &mut totals).await

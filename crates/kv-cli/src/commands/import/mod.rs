@@ -134,7 +134,7 @@ pub(crate) async fn import(global: &Global, args: Import) -> Result<(), Failure>
         counts: Counts::default(),
         waiting: HashMap::new(),
         queued: 0,
-        deferred: Deferred::new(),
+        deferred: Deferred::new(args.recreate),
     };
     if args.dry_run {
         return run
