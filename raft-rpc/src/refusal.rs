@@ -101,8 +101,7 @@ pub enum Refusal {
     /// A takeover has superseded the node. It says so from protocol version 13 on.
     #[error("is {SUPERSEDED}")]
     Superseded(HistoryEnd),
-    /// A reason added after release 0.1.0, such as [`Refusal::COPY`], or one that this release does not know. These
-    /// share a variant because programs written against 0.1.0 match the enum exhaustively.
+    /// A reason that is only a code, such as [`Refusal::COPY`], or one that this release does not know.
     #[error("{}", describe_code(*code))]
     Unknown {
         /// The code.

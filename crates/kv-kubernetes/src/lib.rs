@@ -15,8 +15,8 @@ mod deletion;
 mod frame;
 mod manifest;
 mod metadata;
-mod samples;
 mod schema;
+mod search;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -28,7 +28,7 @@ use serde_json::Value;
 pub use self::{
     deletion::Deletion,
     metadata::{DEFAULT_ROOT, is_being_deleted},
-    samples::Samples,
+    search::foreign_directory,
     tree::{Node, Secrets},
     writer::{UnknownFormat, Writer, is_object},
 };

@@ -118,7 +118,13 @@ async fn import_recreates_no_key_that_may_have_been_deleted_since() {
     );
     assert_contains(&shell(&cluster, &as_app, 1), doubt);
 
-    at_new_site(&cluster, "new put a/1 new; new del a/1; new compact --yes $(new put b 1)", 0);
+    at_new_site(&cluster, "new put a/1 new; new del a/1", 0);
+    assert_contains(
+        &shell(&cluster, &format!("{as_app} --recreate"), 1),
+        "skipped a/1, which was deleted",
+    );
+
+    at_new_site(&cluster, "new compact --yes $(new put b 1)", 0);
     let said = at_new_site(&cluster, "new import lost.jsonl", 1);
     assert!(said.contains(doubt) && said.contains("--recreate"), "{said}");
     at_new_site(&cluster, "new get a/1", 1);

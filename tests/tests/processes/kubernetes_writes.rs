@@ -147,6 +147,9 @@ async fn deletions_find_objects_under_any_root_and_behind_other_keys() {
     for key in ["/app/1", "/app/2", "/flat/1", "/flat/2", "/registry/pods/a"] {
         kv.put(key, "other").await.unwrap();
     }
+    for key in ["/blobs/1", "/blobs/2", "/blobs/3"] {
+        kv.put(key, vec![b'x'; 1_000_000]).await.unwrap();
+    }
     for key in ["/k8s/pods/b", "/k8s/pods/c", "/registry/pods/b", "/registry/pods/c"] {
         kv.put(
             key,
@@ -171,4 +174,20 @@ async fn deletions_find_objects_under_any_root_and_behind_other_keys() {
         shell(&cluster, &format!("admin del --prefix {prefix}"), 0);
         assert_eq!(kv.revision().await.unwrap() - before, 3, "{prefix}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn search_for_objects_takes_few_reads_and_outlasts_large_values() {
+    let cluster = Cluster::started(programs!(), 1).await;
+    let kv = cluster.client().await;
+    for number in 0..20 {
+        kv.put(format!("/large/{number}"), vec![b'x'; 1_000_000]).await.unwrap();
+    }
+    kv.put_many((0..2_000).map(|it| (format!("/small/{it}/name"), "v"))).await.unwrap();
+    let script = r"printf 'then del /large/%s\n' {0..19} | admin txn; echo x > secret; admin user add root < secret
+        admin user grant root root; admin user add app < secret; admin role add app; admin user grant app app
+        admin role allow app read /; admin role allow app write /; admin limit set --user app --reads 10; admin auth enable
+        app() { kvctl --user app --password-file secret --yes $@; }
+        printf 'then del /small/%s/name\n' {0..999} | app txn; app del --prefix /small/";
+    shell(&cluster, script, 0);
 }

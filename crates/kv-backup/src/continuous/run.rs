@@ -59,9 +59,10 @@ async fn watch_for_takeover(kv: &Client, destination: &Destination) -> ! {
     let mut recorded = None;
     loop {
         sleep(SUPERSEDED_POLL).await;
-        let Some(end) = kv.directory().superseded_at().filter(|it| recorded != Some(*it)) else {
-            continue;
-        };
+        let end = kv.directory().superseded_at();
+        // Another node of the old site may serve meanwhile, and the backup then ends later.
+        recorded.take_if(|it| Some(*it) != end);
+        let Some(end) = end.filter(|_| recorded.is_none()) else { continue };
         match missed::record(destination, end).await {
             Ok(()) => recorded = Some(end),
             Err(_unreachable) => sleep(HEARTBEAT).await,

@@ -1,24 +1,20 @@
 //! [`Step`]: the write of one key unless that has changed. [`Objects`] holds those for Kubernetes' [`Writer`].
 
-use std::{cell::Cell, future::ready};
+use std::cell::Cell;
 
 use bytes::Bytes;
-use futures::TryStreamExt as _;
 use kv_backup::continuous::Values;
 use kv_client_core::{
     Client, Error, ErrorKind,
     transaction::{self as txn, Operation},
 };
-use kv_kubernetes::{Samples, UnknownFormat, Writer, is_object};
+use kv_kubernetes::{UnknownFormat, Writer, foreign_directory, is_object};
 use kv_types::{Compare, KeyRange, KeyValue, RESTORE_MARKER};
 use kv_units::counted;
 
 use crate::failure::{Failure, failed};
 use crate::output::{escape, narrate};
 use crate::progress::Progress;
-
-/// The number of values that are read at a time to look for objects.
-const SAMPLES_MAX: usize = 256;
 
 /// The write of one key.
 #[derive(Clone, Debug)]
@@ -172,47 +168,42 @@ impl Objects {
 
     /// Returns the deletions of the objects in a range.
     pub(crate) async fn deletions(kv: &Client, range: &KeyRange) -> Result<Self, Failure> {
-        let (mut objects, rooted) = (Self::new(), range.intersection(&KeyRange::prefix("/")));
-        if !unless_denied(has_object(kv, &rooted).await)? {
-            return Ok(objects);
-        }
-        let mut items = kv.range(rooted).stream();
-        while let Some(KeyValue { key, value, mod_revision, .. }) =
-            items.try_next().await.map_err(Failure::Read)?
-        {
-            objects.take(
-                &Step { key, current: mod_revision, value: None, lease: 0 },
-                Some(&value),
-                0,
-            )?;
+        let (mut objects, mut rest) = (Self::new(), range.intersection(&KeyRange::prefix("/")));
+        // Each page is of the newest revision, so that no compaction ends the search.
+        while !rest.is_empty() {
+            let Some(page) = unless_denied(kv.range(rest.clone()).await.map(Some))? else { break };
+            for KeyValue { key, value, mod_revision, .. } in &page.items {
+                let step = Step { key: key.clone(), current: *mod_revision, value: None, lease: 0 };
+                objects.take(&step, Some(value), 0)?;
+            }
+            let Some(last) = page.items.last().filter(|_| page.next.is_some()) else { break };
+            let foreign = foreign_directory(page.items.iter().map(|it| (&*it.key, &*it.value)));
+            let after = foreign.and_then(|it| KeyRange::prefix(it.to_vec()).end);
+            rest.start = after.unwrap_or_else(|| [&last.key, &[0][..]].concat().into());
         }
         Ok(objects)
     }
 }
 
-/// Returns whether a range has an object. Of its values, it reads only the [`Samples`].
-async fn has_object(kv: &Client, range: &KeyRange) -> Result<bool, Error> {
-    if range.is_empty() {
-        return Ok(false);
-    }
-    let mut samples = Samples::default();
-    let keys = kv.range(range.clone()).keys_only().stream().map_ok(|it| it.key);
-    let mut batches = keys.try_filter(|key| ready(samples.includes(key))).try_chunks(SAMPLES_MAX);
-    while let Some(keys) = batches.try_next().await.map_err(|it| it.1)? {
-        if count_objects(kv, keys).await? > 0 {
-            return Ok(true);
+/// Returns how many of these keys hold an object. It takes one request, unless their values do not fit into a response.
+pub(crate) async fn count_objects(kv: &Client, keys: &[Bytes]) -> Result<usize, Error> {
+    let (mut count, mut batches) = (0, vec![keys]);
+    while let Some(batch) = batches.pop().filter(|it| !it.is_empty()) {
+        match kv.txn().then(batch.iter().map(txn::get)).commit().await {
+            Err(error) if error.kind() == ErrorKind::TooLarge && batch.len() > 1 => {
+                batches.extend(batch.chunks(batch.len().div_ceil(2)));
+            }
+            read => {
+                let read = read?;
+                let items = read.results.iter().filter_map(|it| it.found());
+                count += items.filter(|it| is_object(&it.key, &it.value)).count();
+            }
         }
     }
-    Ok(false)
+    Ok(count)
 }
 
-/// Returns how many of these keys hold an object.
-pub(crate) async fn count_objects(kv: &Client, keys: Vec<Bytes>) -> Result<usize, Error> {
-    let items = kv.get_many(keys.into_iter().filter(|key| key.starts_with(b"/"))).await?;
-    Ok(items.iter().flatten().filter(|it| is_object(&it.key, &it.value)).count())
-}
-
-/// Treats keys that the user may not read as no objects, since deleting them needs no such permission.
+/// Returns the default if a read was denied, for a command that needs no permission to read.
 pub(crate) fn unless_denied<T: Default>(result: Result<T, Error>) -> Result<T, Failure> {
     match result {
         Err(error) if error.kind() == ErrorKind::Denied => Ok(T::default()),

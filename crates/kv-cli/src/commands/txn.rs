@@ -87,7 +87,9 @@ async fn objects_changed(
                 TransactionOperation::Put { key, value, .. } => {
                     count += usize::from(is_object(key, value))
                 }
-                TransactionOperation::Delete { key, .. } => deleted.push(key.clone()),
+                TransactionOperation::Delete { key, .. } => {
+                    deleted.extend(key.starts_with(b"/").then(|| key.clone()))
+                }
                 TransactionOperation::DeleteRange { range } => {
                     count += Objects::deletions(kv, range).await?.len()
                 }
@@ -101,7 +103,7 @@ async fn objects_changed(
                 TransactionOperation::Get { .. } | TransactionOperation::Range { .. } => {}
             }
         }
-        most = most.max(count + unless_denied(count_objects(kv, deleted).await)?);
+        most = most.max(count + unless_denied(count_objects(kv, &deleted).await)?);
     }
     Ok(most)
 }

@@ -1,7 +1,7 @@
 //! A prefix as a whole: its space, its export and its deletion.
 
 use bytes::Bytes;
-use kv_kubernetes::{Samples, is_object};
+use kv_kubernetes::{foreign_directory, is_object};
 use kv_state::access::{Keys, Need};
 use kv_types::{
     AdminRequest, AdminResponse, Check, Compare, CompareKeys, Fault, Growing, KeyRange, KeyValue,
@@ -16,6 +16,9 @@ use super::{
     writes::{OBJECTS_MAX, Writes, guarded},
 };
 use crate::query::Query;
+
+/// The most keys in a page of the search for objects. Its size is limited too.
+const PAGE_KEYS: usize = 10_000;
 
 /// The number of folders that are listed, and that are measured at most.
 const LISTED_MAX: usize = 100;
@@ -100,13 +103,9 @@ pub(super) async fn deletion(
         return Err(Fault::BadInput { reason });
     }
     let seen = query.required_number("revision")?;
-    if let Some(items) = objects_in(store, &prefix).await? {
-        let (mut writes, is_unchanged) =
-            (Writes::default(), items.iter().all(|it| it.mod_revision <= seen));
-        items
-            .into_iter()
-            .for_each(|it| writes.objects.delete(guarded(it.key, it.mod_revision, None, 0)));
-        return Ok(is_unchanged.then_some(writes));
+    let mut writes = Writes::default();
+    if !add_objects(store, &prefix, seen, &mut writes).await? {
+        return Ok(None);
     }
     let (range, check) =
         (KeyRange::prefix(prefix), Check::ModRevision(Relation::Less, seen.saturating_add(1)));
@@ -115,46 +114,49 @@ pub(super) async fn deletion(
         then: vec![TransactionOperation::DeleteRange { range }],
         otherwise: Vec::new(),
     };
-    Ok(Some(WriteOperation::Transaction(transaction).into()))
+    let slot = if writes.objects.is_empty() { &mut writes.together } else { &mut writes.remainder };
+    *slot = Some(WriteOperation::Transaction(transaction));
+    Ok(Some(writes))
 }
 
-/// Returns the keys of a folder, without their values, if one is an object of Kubernetes.
-async fn objects_in(store: &mut Store<'_>, prefix: &Bytes) -> Result<Option<Vec<KeyValue>>, Fault> {
+/// Adds the deletions of Kubernetes' objects in a folder. Returns `false` if it finds a key that was written after `seen`.
+async fn add_objects(
+    store: &mut Store<'_>,
+    prefix: &Bytes,
+    seen: u64,
+    writes: &mut Writes,
+) -> Result<bool, Fault> {
     // Without all permissions, the one transaction is refused as a whole.
     let range = KeyRange::prefix(prefix.clone());
     let may_use = [Need::Read, Need::Write]
         .iter()
         .all(|need| store.service.permits(store.ctx, need(Keys::Range(&range))));
     if !prefix.starts_with(b"/") || !may_use {
-        return Ok(None);
+        return Ok(true);
     }
-    if !has_object(store, prefix).await? {
-        return Ok(None);
-    }
-    let (mut cursor, mut items) = (Cursor::new(store, prefix, b"")?, Vec::new());
-    while let Some(page) = cursor.next_page(store, OBJECTS_MAX + 1, Projection::KeysOnly).await? {
-        items.extend(page);
-        if items.len() > OBJECTS_MAX {
+    let mut cursor = Cursor::new(store, prefix, b"")?;
+    while let Some(page) = cursor.next_page(store, PAGE_KEYS, Projection::KeyValues).await? {
+        if page.iter().any(|it| it.mod_revision > seen) {
+            return Ok(false);
+        }
+        let foreign = foreign_directory(page.iter().map(|it| (&*it.key, &*it.value)));
+        if let Some(end) = foreign.and_then(|it| KeyRange::prefix(it.to_vec()).end) {
+            cursor.seek(&end);
+        }
+        for item in page.iter().filter(|it| is_object(&it.key, &it.value)) {
+            writes.objects.delete(guarded(
+                Bytes::copy_from_slice(&item.key),
+                item.mod_revision,
+                None,
+                0,
+            ));
+        }
+        if writes.objects.len() > OBJECTS_MAX {
             let reason = format!(
                 "the console deletes up to {OBJECTS_MAX} objects of Kubernetes: use kubectl, or `kvctl del`"
             );
             return Err(Fault::BadInput { reason });
         }
     }
-    Ok(Some(items))
-}
-
-async fn has_object(store: &mut Store<'_>, prefix: &Bytes) -> Result<bool, Fault> {
-    let (mut cursor, mut samples) = (Cursor::new(store, prefix, b"")?, Samples::default());
-    while let Some(page) = cursor.next_page(store, OBJECTS_MAX, Projection::KeysOnly).await? {
-        for sample in page.into_iter().filter(|it| samples.includes(&it.key)) {
-            let item = Cursor::new(store, &sample.key, b"")?
-                .next_page(store, 1, Projection::KeyValues)
-                .await?;
-            if item.iter().flatten().any(|it| is_object(&it.key, &it.value)) {
-                return Ok(true);
-            }
-        }
-    }
-    Ok(false)
+    Ok(true)
 }

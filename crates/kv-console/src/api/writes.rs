@@ -38,11 +38,13 @@ pub(super) fn guarded(
 pub(super) struct Writes {
     pub(super) together: Option<WriteOperation>,
     pub(super) objects: Writer<Guarded>,
+    /// The deletion of whatever remains of a folder after its objects.
+    pub(super) remainder: Option<WriteOperation>,
 }
 
 impl From<WriteOperation> for Writes {
     fn from(operation: WriteOperation) -> Self {
-        Self { together: Some(operation), objects: Writer::default() }
+        Self { together: Some(operation), ..Self::default() }
     }
 }
 
@@ -63,6 +65,14 @@ impl Writes {
             Ok::<_, Fault>(())
         };
         self.objects.run(write).await?;
+        if let Some(operation) = self.remainder.filter(|_| is_complete.load(Ordering::Relaxed)) {
+            let Response::Transaction { revision, result } =
+                store.call(Request::Write(WriteRequest { tag: None, operation })).await?
+            else {
+                return Err(unexpected_response());
+            };
+            return Ok(result.succeeded.then_some(revision));
+        }
         Ok(is_complete.load(Ordering::Relaxed).then(|| last.load(Ordering::Relaxed)))
     }
 }

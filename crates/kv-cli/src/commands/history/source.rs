@@ -6,11 +6,12 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_backup::continuous::{self, Destination, Values};
-use kv_client_core::{Client, Consistency, ErrorKind, Stamp, WatchEvent, internals::Point};
+use kv_client_core::{Client, Consistency, Error, ErrorKind, Stamp, WatchEvent, internals::Point};
 use kv_types::{Change, KeyRange, KeyValue, STAMPS_MAX};
 
 use crate::args::{FromBackup, Global};
 use crate::commands::client;
+use crate::commands::steps::unless_denied;
 use crate::failure::Failure;
 use crate::progress::{Progress, terminal};
 use crate::time::When;
@@ -281,13 +282,16 @@ pub(crate) async fn deleted_since(
         Ok(())
     };
     history.replay(range, period, Stamps::Unneeded, Progress::new(None), note).await?;
-    Ok((deleted, period.0 <= after.max(1) || follows_takeover(kv, after, period.0).await?))
+    Ok((
+        deleted,
+        period.0 <= after.max(1) || unless_denied(follows_takeover(kv, after, period.0).await)?,
+    ))
 }
 
 /// Returns whether a takeover has skipped from revision `after` to `revision`. Unlike a write, that leaves no time.
-async fn follows_takeover(kv: &Client, after: u64, revision: u64) -> Result<bool, Failure> {
-    let incarnation = kv.backups().await.map_err(Failure::Read)?.and_then(|it| it.incarnation);
-    let stamps = kv.stamps_of([revision]).await.map_err(Failure::Read)?;
+async fn follows_takeover(kv: &Client, after: u64, revision: u64) -> Result<bool, Error> {
+    let incarnation = kv.backups().await?.and_then(|it| it.incarnation);
+    let stamps = kv.stamps_of([revision]).await?;
     Ok(incarnation.is_some_and(|it| it.parent_revision == after)
         && stamps.iter().all(|it| it.time.is_none()))
 }
