@@ -1,12 +1,12 @@
 # shellcheck shell=bash
-# Installs packaging/kubernetes.yaml of release 0.5.0, upgrades it in place, and then moves its volumes to the Helm chart.
+# Installs packaging/kubernetes.yaml of release 0.7.0, upgrades it in place, and then moves its volumes to the Helm chart.
 # shellcheck source=lib/chart.sh
 . "$REPOSITORY/tests/machines/lib/chart.sh"
 
 name=kv
-commit=a6c5ee21cad76c07db747c5cf4e8fbe862908f58
-programs=$CACHE/../releases/0.5.0/build/debug
-[ -x "$programs/kv-server" ] || fail "release 0.5.0 is not built: run cargo test --test processes release_builds -- --ignored"
+commit=38feb4a2ba0c491d8e0b1ab8645f927a0e78fe76
+programs=$CACHE/../releases/0.7.0/build/debug
+[ -x "$programs/kv-server" ] || fail "release 0.7.0 is not built: run cargo test --test processes release_builds -- --ignored"
 
 load_old_image() {
     local file
@@ -14,8 +14,8 @@ load_old_image() {
     file=$(SETUP='mkdir bin; ln -s -t bin /usr/local/bin/{kv-server,kvctl}' make_image old:1 /share/old/{kv-server,kvctl})
     on 1 podman load --quiet < "$file" > /dev/null
     { echo FROM docker.io/library/old:1; git -C "$REPOSITORY" show $commit:packaging/Containerfile | grep -E '^(USER|ENV|ENTRYPOINT)'; } |
-        on 1 podman build --quiet --pull=never --network=none --tag docker.io/library/kv-server:0.5.0 - > /dev/null
-    on 1 podman save --quiet docker.io/library/kv-server:0.5.0 > old.tar
+        on 1 podman build --quiet --pull=never --network=none --tag docker.io/library/kv-server:0.7.0 - > /dev/null
+    on 1 podman save --quiet docker.io/library/kv-server:0.7.0 > old.tar
     load_image old.tar
 }
 
@@ -43,7 +43,7 @@ export KVCTL_TLS_CERT=$PWD/certs/user-app.pem KVCTL_TLS_KEY=$PWD/certs/user-app.
 
 git -C "$REPOSITORY" show $commit:packaging/kubernetes.yaml > old.yaml
 apply old.yaml
-equal "kvctl 0.5.0" "$(admin --version)"
+equal "kvctl 0.7.0" "$(admin --version)"
 step upgrade 3 apply "$REPOSITORY/packaging/kubernetes.yaml"
 equal "kvctl $VERSION" "$(admin --version)"
 admin --yes upgrade finish > /dev/null 2>&1

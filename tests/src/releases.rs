@@ -11,9 +11,9 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-use crate::process::Programs;
+use crate::process::{Programs, run};
 
-/// A release that must interoperate with the binaries under test.
+/// An earlier release.
 #[derive(Clone, Copy, Debug)]
 pub struct Release {
     /// The version number.
@@ -73,6 +73,16 @@ impl Release {
             build(&source, &target.join("releases/shared"), &directory.join("build"));
         }
         programs
+    }
+
+    /// Builds the release's binaries, and checks their version.
+    ///
+    /// # Panics
+    /// If they cannot be built, or are those of another release.
+    pub fn assert_builds(&self, current: &Programs) {
+        let version = run(&self.programs(current).node, &["--version"]).stdout;
+        let version = String::from_utf8_lossy(&version);
+        assert!(version.contains(self.number), "{version}");
     }
 
     /// Extracts the release's sources into `source`.

@@ -4,10 +4,6 @@
 //! but not grow.
 
 // These have nothing to run, so they need no test binary of their own.
-#[macro_use]
-mod api_0_1;
-mod api_0_3;
-mod api_0_4;
 mod documents;
 mod layers;
 mod portability;

@@ -10,7 +10,6 @@
 
 mod addresses;
 mod apply_conflicts;
-mod compat;
 mod shell;
 mod terminal;
 
@@ -114,7 +113,6 @@ async fn check(name: &str) {
         require::program(name, "etcd-client");
     }
     let found = replay(name, &text, &programs!()).await;
-    compat::check(name, &text, &found).await;
     Assert::new()
         .action_env("BLESS")
         // Backslashes are not path separators here.

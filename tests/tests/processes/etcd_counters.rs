@@ -110,29 +110,17 @@ fn swap_continues_the_counters_of_etcd() {
 fn upgrade_repairs_a_swap_by_0_5_0() {
     let (site, old) = (Site::new(), V0_5_0.programs(&programs!()).node);
     let etcd = site.run_etcd();
-    let mut nodes = ALL.map(|it| site.release(&old, it)).map(ready);
+    let nodes = ALL.map(|it| site.release(&old, it)).map(ready);
     let swapped = site.counters(0);
     assert!(swapped.cluster_id == etcd.cluster_id && swapped.term < etcd.term, "{swapped:?}");
     // The repair needs nothing that etcd has left.
     site.sh("rm -r m?/member m?/etcd-before-import.db");
 
-    let (new, mut term) = (programs!().node, swapped.term);
-    for program in [&new, &old, &new] {
-        let mut members = ALL.into_iter();
-        nodes = nodes.map(|node| {
-            let member = members.next().unwrap();
-            stop(node);
-            let node = ready(site.release(program, member));
-            let before = std::mem::replace(&mut term, site.counters(member).term);
-            assert!(term >= before, "{before}, then {term} from {}", program.display());
-            node
-        });
-        let now = site.counters(0);
-        assert!(now.term > etcd.term, "{now:?} from {}", program.display());
-        if *program == new {
-            now.assert_continue(etcd);
-        }
-    }
+    nodes.into_iter().for_each(stop);
+    let _nodes = ALL.map(|it| site.ours(it)).map(ready);
+    let repaired = site.counters(0);
+    assert!(repaired.term > etcd.term, "{repaired:?}");
+    repaired.assert_continue(etcd);
 }
 
 #[test]

@@ -278,19 +278,13 @@ fn another_leader_resumes_an_import_that_0_4_0_began() {
     let recover = site.sh("! \"$SERVER\" recover --data-dir m1 --into partial 2>&1");
     assert_contains(&recover, "has not ended");
 
-    // A cluster that has yet to serve a client is new, and would leave the level of 0.4.0 behind.
-    let command = format!("KV_FIRST_LEVEL=4 {} etcd", site.server.display());
-    let start = |member| site.spawn(Path::new("env"), &command, member, &[1, 2, 3], "");
+    let start = |member| site.spawn(&site.server, "etcd", member, &[1, 2, 3], "");
     let others: Vec<Process> =
         [1, 2, 3].into_iter().filter(|it| *it != leader).map(start).collect();
     let others: Vec<Process> = others.into_iter().map(ready).collect();
     assert!(!others.iter().any(|it| it.log().contains("\"after\":1,")), "it did not start over");
-    let late = ready(start(leader));
+    let _late = ready(start(leader));
     assert_eq!(site.sh(&format!("dump {leader} | cksum")), before);
-
-    // The fence does not prevent a rollback.
-    stop(late);
-    let _old = ready(site.spawn(&old, "etcd", leader, &[1, 2, 3], ""));
 }
 
 #[test]

@@ -63,6 +63,7 @@ mod monitoring;
 mod moves;
 mod named_members;
 mod old_leader;
+mod older_releases;
 mod own_ca;
 mod pki;
 mod protected_imports;

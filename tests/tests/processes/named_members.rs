@@ -15,7 +15,7 @@ use tests::{
     cluster::{Cluster, Mode, N1, N2, N3, N4, N5, node},
     process::{run, wait_for},
     programs,
-    releases::{Release, V0_6_0, V0_7_0},
+    releases::V0_7_0,
 };
 
 use crate::tls::words;
@@ -201,22 +201,11 @@ async fn clone_of_an_older_directory_stays_out_without_a_token() {
     cluster.wait_for_log(N3, "may be a clone of a member");
 }
 
-/// The older peers cannot confirm the token.
-#[tokio::test]
-#[ignore = "needs release 0.6.0"]
-async fn member_moves_while_it_is_upgraded_from_0_6_0() {
-    move_while_upgrading(V0_6_0).await;
-}
-
 #[tokio::test]
 #[ignore = "needs release 0.7.0"]
 async fn member_moves_while_it_is_upgraded_from_0_7_0() {
-    move_while_upgrading(V0_7_0).await;
-}
-
-async fn move_while_upgrading(release: Release) {
     let (mut cluster, current) = (named(3).await, programs!());
-    cluster.set_programs(&release.programs(&current));
+    cluster.set_programs(&V0_7_0.programs(&current));
     cluster.set_extra_arguments(&["--cluster-token", "production"]);
     [N1, N2, N3].into_iter().for_each(|id| cluster.start(id));
     cluster.wait_for_voters(N1, &[N1, N2, N3]);

@@ -1,9 +1,8 @@
-//! Rolling upgrades and rollbacks under load.
+//! A rolling upgrade from the last release, and its rollback, under load.
 //!
 //! Clients of both releases run throughout: `pipe` writes continuously, `watch` sees every change, and `lock` holds a
 //! lock backed by a lease. Nodes are alternately shut down and killed. In each direction, one node stays down until the
-//! others have truncated the log entries it needs. From 0.3.0 on, the cluster has TLS, users and a quota, and an etcd client
-//! writes too.
+//! others have truncated the log entries it needs. The cluster has TLS, users and a quota, and an etcd client writes too.
 
 use std::{
     assert_matches,
@@ -37,7 +36,7 @@ use tests::{
     cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     process::{Process, Programs, run, signal_process},
     programs,
-    releases::{Release, V0_1_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0, V0_7_0},
+    releases::V0_7_0,
 };
 
 use crate::tls;
@@ -288,7 +287,7 @@ impl MixedCluster {
                 led.map_err(|error| error.to_string())
             });
             assert_eq!(transferred.await, Ok(to.get()));
-            // From level 7, this creates a lease and ends that of the previous put, which both releases must do alike.
+            // This creates a lease and ends that of the previous put, which both releases must do alike.
             self.client.put("expiring", "1").ttl(Duration::from_secs(3_600)).await.unwrap();
         }
     }
@@ -321,66 +320,17 @@ async fn started(programs: Programs) -> Cluster {
     cluster
 }
 
-fn assert_builds(release: Release) {
-    let version = run(&release.programs(&programs!()).node, &["--version"]).stdout;
-    let version = String::from_utf8_lossy(&version);
-    assert!(version.contains(release.number), "{version}");
-}
-
-/// `.ci/run` runs this and the next test early, to build the releases while other tests wait.
+/// `.ci/run` runs this test early, to build the release while other tests wait.
 #[test]
 #[ignore = "needs release 0.7.0"]
 fn release_builds_from_0_7_0() {
-    assert_builds(V0_7_0);
-}
-
-#[test]
-#[ignore = "needs earlier releases"]
-fn release_builds_from_0_1_0_to_0_6_0() {
-    [V0_1_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0].into_iter().for_each(assert_builds);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs earlier releases"]
-async fn upgrade_and_rollback_from_0_1_0() {
-    let cluster = started(V0_1_0.programs(&programs!())).await;
-    let client = cluster.client().await;
-    upgrade_and_roll_back(cluster, Level::ONE, client, &[], None).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs earlier releases"]
-async fn upgrade_and_rollback_from_0_3_0_with_tls_users_and_etcd() {
-    upgrade_and_roll_back_secured(V0_3_0, Level::THREE).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs earlier releases"]
-async fn upgrade_and_rollback_from_0_4_0_with_tls_users_and_etcd() {
-    upgrade_and_roll_back_secured(V0_4_0, Level::FOUR).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs earlier releases"]
-async fn upgrade_and_rollback_from_0_5_0_with_tls_users_and_etcd() {
-    upgrade_and_roll_back_secured(V0_5_0, Level::FIVE).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs earlier releases"]
-async fn upgrade_and_rollback_from_0_6_0_with_tls_users_and_etcd() {
-    upgrade_and_roll_back_secured(V0_6_0, Level::SIX).await;
+    V0_7_0.assert_builds(&programs!());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.7.0"]
 async fn upgrade_and_rollback_from_0_7_0_with_tls_users_and_etcd() {
-    upgrade_and_roll_back_secured(V0_7_0, Level::SEVEN).await;
-}
-
-/// Runs [`upgrade_and_roll_back`] with TLS, users, a quota and an etcd client. `level` is the newest of the release.
-async fn upgrade_and_roll_back_secured(release: Release, level: Level) {
-    let mut cluster = started(release.programs(&programs!())).await;
+    let mut cluster = started(V0_7_0.programs(&programs!())).await;
     let ca =
         tls::enable_at_once(&mut cluster, &[SETTINGS, &["--quota-size", "256MiB"]].concat()).await;
     let secret = cluster.root().join("secret");
@@ -390,7 +340,7 @@ async fn upgrade_and_roll_back_secured(release: Release, level: Level) {
     let raised = wait_until(WAIT_LIMIT, async || {
         anonymous.cluster().finish_upgrade().await.map_err(|error| error.to_string())
     });
-    assert_eq!(raised.await, Ok(level.get()), "the binaries are those of {}", release.number);
+    assert_eq!(raised.await, Ok(Level::NEWEST.get()));
     anonymous.access().add_user(USER, Secret::Key(SECRET.to_owned())).await.unwrap();
     anonymous.access().grant(USER, "root").await.unwrap();
     let admin = builder().credentials(Credentials::password(USER, SECRET));
@@ -403,16 +353,15 @@ async fn upgrade_and_roll_back_secured(release: Release, level: Level) {
     fs::write(&secret, SECRET).unwrap();
     let [ca, secret] = [&ca, &secret].map(|path| path.to_str().unwrap());
     let login = ["--tls-ca", ca, "--user", USER, "--password-file", secret];
-    upgrade_and_roll_back(cluster, level, admin, &login, Some(etcd)).await;
+    upgrade_and_roll_back(cluster, admin, &login, etcd).await;
 }
 
-/// Upgrades, rolls back, upgrades again and finishes the upgrade. `login` holds options for `kvctl`.
+/// Upgrades, rolls back and upgrades again. `login` holds options for `kvctl`.
 async fn upgrade_and_roll_back(
     cluster: Cluster,
-    old_level: Level,
     client: Client,
     login: &[&str],
-    etcd: Option<Writer>,
+    etcd: Writer,
 ) {
     let (old, new) = (cluster.programs().clone(), programs!());
     let clients = [(&old, "old"), (&new, "new")]
@@ -425,29 +374,24 @@ async fn upgrade_and_roll_back(
     let lease = client.lease(Duration::from_secs(10)).keep_alive().await.unwrap();
     client.put("leased", "1").lease(&lease).await.unwrap();
 
-    // Below level 4 these are flushed into plain tables, which are converted once the upgrade is finished.
+    // These are flushed into blob files.
     let large = |number: u8| (format!("large/{number}"), vec![number; 32 << 10]);
     for (key, value) in (0..40).map(large) {
         client.put(key, value).await.unwrap();
     }
-    let has_times = old_level >= Level::FOUR;
-    assert_eq!(revert_and_back_up(&cluster, login) != "-", has_times);
+    revert_and_back_up(&cluster, login);
     let releases = cluster.ids().into_iter().map(|id| (id, "old")).collect();
     let mut mixed = MixedCluster { cluster, client, releases };
     {
         use Shutdown::{Graceful, Killed};
         mixed.roll(("new", &new), [Graceful, Killed, Graceful], true).await;
-        assert_eq!(
-            revert_and_back_up(&mixed.cluster, login) != "-",
-            has_times,
-            "as the level says"
-        );
+        revert_and_back_up(&mixed.cluster, login);
         mixed.roll(("old", &old), [Killed, Graceful, Killed], true).await;
         mixed.roll(("new", &new), [Killed, Graceful, Killed], false).await;
     }
 
     let MixedCluster { mut cluster, client, .. } = mixed;
-    let mut written = etcd.map_or(0, Writer::finish);
+    let mut written = etcd.finish();
     let mut watchers = Vec::new();
     for Clients { writer, watcher, mut lock } in clients {
         written += writer.finish();
@@ -472,31 +416,19 @@ async fn upgrade_and_roll_back(
     }
     cluster.wait_for_equal_states().await;
 
-    let level = async || client.cluster().status().await.unwrap().level;
-    assert_eq!(level().await, old_level.get(), "only the operator finishes an upgrade");
-
-    // Only a new level rules out a rollback, and a failed attempt leaves the data intact.
+    // There is no new level, so finishing the upgrade does not rule out a rollback.
     let finished =
         cluster.kvctl(&cluster.ids(), &[login, &["upgrade", "finish", "--yes"]].concat());
     assert!(finished.status.success(), "{}", String::from_utf8_lossy(&finished.stderr));
     cluster.wait_for_equal_states().await;
-    assert_eq!(level().await, Level::NEWEST.get());
-    assert!(revert_and_back_up(&cluster, login).starts_with("20"), "now there are times");
+    revert_and_back_up(&cluster, login);
     let id = node(1);
     assert_eq!(cluster.stop(id), Some(0));
-    let before = cluster.log(id).len();
     cluster.set_programs(&old);
     cluster.start(id);
-    if old_level == Level::NEWEST {
-        client.put("after", "the rollback").await.unwrap();
-        cluster.wait_for_equal_states().await;
-        assert_eq!(cluster.stop(id), Some(0));
-    } else {
-        assert_eq!(cluster.wait_for_exit(id), Some(1));
-        let log = &cluster.log(id)[before..];
-        let advice = ["start the newer program", "or newer on this node; nothing was changed"];
-        assert!(advice.iter().any(|it| log.contains(it)), "node {id}:\n{log}");
-    }
+    client.put("after", "the rollback").await.unwrap();
+    cluster.wait_for_equal_states().await;
+    assert_eq!(cluster.stop(id), Some(0));
     cluster.set_programs(&new);
     cluster.start(id);
     cluster.wait_for_equal_states().await;
@@ -509,8 +441,8 @@ async fn upgrade_and_roll_back(
     assert_eq!(tls::words(&read), "the upgrade\n", "the old kvctl still works");
 }
 
-/// Reverts a key with the new `kvctl`, and continues the cluster's backup. Returns the time that `log` shows for the revert.
-fn revert_and_back_up(cluster: &Cluster, login: &[&str]) -> String {
+/// Reverts a key with the new `kvctl`, and continues the cluster's backup.
+fn revert_and_back_up(cluster: &Cluster, login: &[&str]) {
     let endpoints = cluster.endpoints(&cluster.ids());
     let kvctl = |arguments: &[&str]| {
         let global = ["--endpoints", &endpoints, "--timeout", "30s", "--yes"];
@@ -523,6 +455,7 @@ fn revert_and_back_up(cluster: &Cluster, login: &[&str]) -> String {
     kvctl(&["revert", "undo", "--to", &good]);
     assert_eq!(kvctl(&["get", "undo"]), "good");
     let log = kvctl(&["log", "undo", "--since", &bad]);
+    assert!(log.lines().last().unwrap().starts_with("20"), "the revert has no time: {log}");
 
     let backup = cluster.root().join("backup").display().to_string();
     let is_continued = cluster.root().join("backup").exists();
@@ -531,5 +464,4 @@ fn revert_and_back_up(cluster: &Cluster, login: &[&str]) -> String {
         kvctl(&["backup", "restore", &backup, "--to", &bad, "--key", "undo"]);
         assert_eq!(kvctl(&["get", "undo"]), "bad");
     }
-    log.lines().last().and_then(|line| line.split('\t').next()).unwrap().to_owned()
 }

@@ -8,7 +8,6 @@ use tests::{
     cluster::{Cluster, N1, N2, N3, N4},
     process::{Process, wait_for},
     programs,
-    releases::V0_6_0,
 };
 
 use crate::{
@@ -87,24 +86,6 @@ async fn founders_keep_their_current_roles_when_their_disks_are_replaced() {
     cluster.wait_for_success(N2, &format!("members demote {}", Cluster::name(N4)));
     assert!(replace(&mut cluster, N4));
     assert!(!replace(&mut cluster, N1));
-}
-
-#[tokio::test]
-#[ignore = "needs release 0.6.0"]
-async fn standby_joins_once_the_leader_is_upgraded_from_0_6_0() {
-    let (mut cluster, current) = (named(1).await, programs!());
-    cluster.set_programs(&V0_6_0.programs(&current));
-    cluster.start(N1);
-    cluster.wait_for_success(N1, "put k v");
-    cluster.set_programs(&current);
-    assert_contains(&errors(&cluster, N1, "members takeover"), "0.6.0, which cannot do this");
-    cluster.set_listed(2);
-    list_standby(&mut cluster, N2);
-    cluster.start(N2);
-    cluster.wait_for_log(N2, "would make this node a voter");
-    cluster.stop(N1);
-    cluster.start(N1);
-    assert!(is_standby(&cluster, N2));
 }
 
 #[tokio::test]
