@@ -3,11 +3,11 @@
 use std::fmt::Debug;
 
 use bytes::BytesMut;
+use kv_types::NEWEST_VERSION;
 use raft_rpc::{
-    ClientCodec, ForwardRequest, ForwardResponse, Hello, KvRequest, KvResponse, NEWEST_VERSION,
-    PeerRequest, PeerResponse, RepairsRequest, RepairsResponse, ServerCodec, Since,
-    SnapshotsRequest, SnapshotsResponse,
-    nodes::{LeaderRequest, LeaderResponse, ReplicationRequest, ReplicationResponse},
+    ClientCodec, Hello, LeaderRequest, LeaderResponse, NativeRequest, NativeResponse, PeerRequest,
+    PeerResponse, RepairsRequest, RepairsResponse, ServerCodec, Since, SnapshotsRequest,
+    SnapshotsResponse,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio_util::codec::{Decoder, Encoder};
@@ -17,10 +17,8 @@ const FRAME_BYTES_MAX: usize = 1 << 20;
 /// Decodes the input as a handshake, and as the frames of each service in both directions.
 pub fn native_frames(input: &[u8]) -> bool {
     let is_hello = Hello::decode(input).is_ok();
-    let frames = exchange::<KvRequest, KvResponse>(input)
+    let frames = exchange::<NativeRequest, NativeResponse>(input)
         + exchange::<PeerRequest, PeerResponse>(input)
-        + exchange::<ForwardRequest, ForwardResponse>(input)
-        + exchange::<ReplicationRequest, ReplicationResponse>(input)
         + exchange::<LeaderRequest, LeaderResponse>(input)
         + exchange::<SnapshotsRequest, SnapshotsResponse>(input)
         + exchange::<RepairsRequest, RepairsResponse>(input);
@@ -30,9 +28,9 @@ pub fn native_frames(input: &[u8]) -> bool {
 fn exchange<Req, Resp>(input: &[u8]) -> usize
 where
     Req: Serialize + DeserializeOwned + Since + Debug,
-    Resp: Serialize + DeserializeOwned + Since + Debug,
+    Resp: Serialize + DeserializeOwned + Debug,
 {
-    let server = || ServerCodec::<Req, Resp>::new(NEWEST_VERSION, FRAME_BYTES_MAX);
+    let server = || ServerCodec::<Req, Resp>::new(FRAME_BYTES_MAX);
     let client = || ClientCodec::<Req, Resp>::new(NEWEST_VERSION, FRAME_BYTES_MAX);
     relay(input, server(), client()) + relay(input, client(), server())
 }

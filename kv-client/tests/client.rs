@@ -13,7 +13,7 @@ use kv_client::{
     Client, ClientBuilder, Conditional, Consistency, Credentials, Effect, Error, ErrorKind, Result,
     prefix,
 };
-use raft_rpc::{Request, WireError};
+use kv_types::{Fault, Request};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -28,7 +28,7 @@ pub(crate) async fn client(fake: &Fake, nodes: &[u64]) -> Client {
 }
 
 fn no_leader(node: u64) -> Act {
-    Act::Fail(WireError::NoLeader { node })
+    Act::Fail(Fault::NoLeader { node })
 }
 
 fn failure<T: std::fmt::Debug>(result: Result<T>) -> Error {
@@ -79,7 +79,7 @@ async fn retried_write_is_applied_once() -> Result<()> {
     fake.script(1, [Act::ApplyAndCut]);
     fake.script(
         2,
-        [Act::ApplyAndFail(WireError::OutcomeUnknown { node: 2, reason: "leader changed".into() })],
+        [Act::ApplyAndFail(Fault::OutcomeUnknown { node: 2, reason: "leader changed".into() })],
     );
     let kv = client(&fake, &[1, 2, 3]).await;
     let written = kv.put("key", "value").await?;
@@ -100,11 +100,7 @@ async fn follows_and_remembers_leader_hint() -> Result<()> {
     let kv = client(&fake, &[1, 2, 3]).await;
     fake.script(
         1,
-        [Act::Fail(WireError::NotLeader {
-            node: 1,
-            hint: Some(3),
-            hint_addr: Some(fake.address(3)),
-        })],
+        [Act::Fail(Fault::NotLeader { node: 1, hint: Some(3), hint_addr: Some(fake.address(3)) })],
     );
     let start = Instant::now();
     kv.put("key", "value").await?;
@@ -121,7 +117,7 @@ async fn redirect_loop_backs_off() {
     let kv = client(&fake, &[1, 2]).await;
     for (node, other) in [(1, 2), (2, 1)] {
         let hint_addr = Some(fake.address(other));
-        let error = WireError::NotLeader { node, hint: Some(other), hint_addr };
+        let error = Fault::NotLeader { node, hint: Some(other), hint_addr };
         fake.always(node, Some(Act::Fail(error)));
     }
     // Use a read, which needs no session registration.
@@ -203,7 +199,7 @@ async fn recovered_node_is_used_again() -> Result<()> {
 #[tokio::test(start_paused = true)]
 async fn session_replacement_is_bounded() {
     let fake = Fake::new(1);
-    fake.always(1, Some(Act::Fail(WireError::SessionExpired { session: 1 })));
+    fake.always(1, Some(Act::Fail(Fault::SessionExpired { session: 1 })));
     let kv = client(&fake, &[1]).await;
     let error = failure(kv.put("key", "value").await);
     assert_eq!((error.kind(), error.effect()), (ErrorKind::Protocol, Effect::None));
@@ -237,7 +233,7 @@ async fn unreachable_cluster_fails_without_effect() {
 #[tokio::test(start_paused = true)]
 async fn honours_retry_after() -> Result<()> {
     let fake = Fake::new(1);
-    let overloaded = WireError::Overloaded { node: 1, retry_after_ms: 200 };
+    let overloaded = Fault::Overloaded { node: 1, retry_after_ms: 200 };
     fake.script(1, [Act::Fail(overloaded.clone())]);
     let kv = client(&fake, &[1]).await;
     let start = Instant::now();
@@ -295,7 +291,8 @@ async fn refused_member_change_keeps_its_reason() {
     let fake = Fake::new(2);
     let kv = client(&fake, &[1, 2]).await;
     let reason = "learner 3 is still catching up".to_owned();
-    let refused = WireError::ChangeRefused { node: 2, reason: reason.clone(), retry_after_ms: 0 };
+    let refused =
+        Fault::ChangeRefused { node: 2, reason: reason.clone().into(), retry_after_ms: 0 };
     fake.script(1, [Act::Cut]);
     fake.always(2, Some(Act::Fail(refused)));
     let error = kv.cluster().promote(3).await.unwrap_err();
@@ -313,7 +310,7 @@ async fn expired_session_is_replaced_on_first_attempt() -> Result<()> {
     assert_eq!(fake.cluster.store.lock().registered, 2);
 
     // A retry cannot know whether its first attempt was applied before the session expired.
-    fake.script(1, [Act::ApplyAndCut, Act::Fail(WireError::SessionExpired { session: 102 })]);
+    fake.script(1, [Act::ApplyAndCut, Act::Fail(Fault::SessionExpired { session: 102 })]);
     let error = failure(kv.put("key", "3").await);
     assert_eq!((error.kind(), error.effect()), (ErrorKind::OutcomeUnknown, Effect::Unknown));
     assert_eq!(fake.applied(), 3);
@@ -323,7 +320,7 @@ async fn expired_session_is_replaced_on_first_attempt() -> Result<()> {
 #[tokio::test(start_paused = true)]
 async fn storage_error_fails_over_reads_and_leaves_writes_unknown() -> Result<()> {
     let fake = Fake::new(2);
-    let storage = |node| Act::Fail(WireError::Storage { node, reason: "sync failed".into() });
+    let storage = |node| Act::Fail(Fault::Storage { node, reason: "sync failed".into() });
     let kv = client(&fake, &[1, 2]).await;
     kv.put("key", "value").await?;
     fake.always(1, Some(storage(1)));
@@ -368,11 +365,7 @@ async fn single_endpoint_gets_all_requests() -> Result<()> {
     // A hint to a node that is not among the endpoints is not followed.
     fake.script(
         3,
-        [Act::Fail(WireError::NotLeader {
-            node: 3,
-            hint: Some(1),
-            hint_addr: Some(fake.address(1)),
-        })],
+        [Act::Fail(Fault::NotLeader { node: 3, hint: Some(1), hint_addr: Some(fake.address(1)) })],
     );
     kv.get("key").await?;
     assert_eq!(fake.contacted(), [3; 5]);
@@ -566,7 +559,7 @@ async fn session_read_requires_last_seen_revision() -> Result<()> {
     kv.clone().get("key").await?;
     let seen = fake.cluster.seen.lock().last().cloned().expect("a request");
     let Request::Get(get) = seen.request.request else { panic!("a get") };
-    assert_eq!(get.consistency, raft_rpc::Consistency::AtLeast(written.revision));
+    assert_eq!(get.consistency, kv_types::Consistency::AtLeast(written.revision));
     Ok(())
 }
 
@@ -574,7 +567,7 @@ async fn session_read_requires_last_seen_revision() -> Result<()> {
 async fn too_stale_read_tries_each_node_once() {
     let fake = Fake::new(3);
     for node in 1..=3 {
-        let error = WireError::TooStale { node, age_ms: 900, max_age_ms: 100 };
+        let error = Fault::TooStale { node, age_ms: 900, max_age_ms: 100 };
         fake.always(node, Some(Act::Fail(error)));
     }
     let kv = client(&fake, &[1, 2, 3]).await;
@@ -587,7 +580,7 @@ async fn too_stale_read_tries_each_node_once() {
 #[tokio::test(start_paused = true)]
 async fn read_that_a_node_has_held_in_vain_moves_on() {
     let fake = Fake::new(3);
-    fake.always(1, Some(Act::Fail(WireError::Timeout { node: 1 })));
+    fake.always(1, Some(Act::Fail(Fault::Timeout { node: 1 })));
     assert_eq!(client(&fake, &[1, 2, 3]).await.get("key").await, Ok(None));
     assert_eq!(fake.contacted(), [1, 2]);
 }

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use crate::fake::{Act, Fake};
 use bytes::Bytes;
-use raft_rpc::WireError;
+use kv_types::Fault;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
 /// Ends a call after one attempt. With retries, one could be in flight at the deadline, and the effect would be unknown.
 const REFUSED_FOR_AN_HOUR: Act =
-    Act::Fail(WireError::Overloaded { node: 1, retry_after_ms: 3_600_000 });
+    Act::Fail(Fault::Overloaded { node: 1, retry_after_ms: 3_600_000 });
 
 /// The exit code and output of a run.
 #[derive(Debug)]
@@ -134,7 +134,7 @@ async fn import_preserves_order_per_key() {
     let (fake, at) = cluster(1).await;
     let row = |key: &str, value: &str| (key.to_owned(), value.to_owned());
     let text = jsonl([row("hot", "1"), row("other", "x"), row("hot", "2"), row("hot", "3")]);
-    let overloaded = WireError::Overloaded { node: 1, retry_after_ms: 100 };
+    let overloaded = Fault::Overloaded { node: 1, retry_after_ms: 100 };
     fake.script(1, [Act::Fail(overloaded)]);
     assert_eq!(run_with(&at, &["import", "-"], &text).await.code, 0);
     assert_eq!(fake.value("hot").as_deref(), Some(&b"3"[..]));
@@ -146,11 +146,11 @@ async fn import_retries_transient_failures() {
     let (fake, at) = cluster(3).await;
     let rows: Vec<(String, String)> =
         (0..3000).map(|number| (format!("row/{number}"), number.to_string())).collect();
-    let no_leader = |node| Act::Fail(WireError::NoLeader { node });
-    let unknown = WireError::OutcomeUnknown { node: 1, reason: "leader changed".into() };
+    let no_leader = |node| Act::Fail(Fault::NoLeader { node });
+    let unknown = Fault::OutcomeUnknown { node: 1, reason: "leader changed".into() };
     fake.script(1, [Act::ApplyAndFail(unknown), Act::ApplyAndCut, Act::Cut]);
     fake.script(2, vec![no_leader(2); 300]);
-    let overloaded = WireError::Overloaded { node: 3, retry_after_ms: 5 };
+    let overloaded = Fault::Overloaded { node: 3, retry_after_ms: 5 };
     fake.script(3, vec![Act::Fail(overloaded); 300]);
     let outcome =
         run_with(&at, &["-o", "json", "--timeout", "500ms", "import", "-"], &jsonl(rows)).await;
@@ -523,7 +523,7 @@ async fn failures_have_exit_codes_and_hints() {
     let error = outcome.error();
     assert_eq!((&error["kind"], &error["effect"]), (&json!("overloaded"), &json!("none")));
     assert_eq!(error["retryable"], true);
-    fake.always(1, Some(Act::Fail(WireError::NoLeader { node: 1 })));
+    fake.always(1, Some(Act::Fail(Fault::NoLeader { node: 1 })));
     let outcome = run(&at, &["--timeout", "2s", "get", "k"]).await;
     assert!(outcome.code == 3 && outcome.stderr.contains("kvctl status"), "{outcome:?}");
     // A lost response: exit 5.
@@ -544,11 +544,11 @@ async fn protocol_mismatch_fails_immediately() {
     let outcome = run(&at, &["get", "key", "--timeout", "1h", "-o", "json"]).await;
     assert_eq!(outcome.code, 3, "{outcome:?}");
     let message = json!({
-        "error": format!("{} (release 2.1.0) speaks protocol versions 90 to 91, this kvctl ({release}) 6 to 13", at[0]),
+        "error": format!("{} (release 2.1.0) speaks protocol versions 90 to 91, this kvctl ({release}) 12 to 13", at[0]),
         "kind": "protocol",
         "effect": "none",
         "retryable": false,
-        "hint": "install kvctl 2.0 or newer",
+        "hint": "install kvctl 2.1.0 or newer",
     });
     assert_eq!(outcome.error(), message);
 }

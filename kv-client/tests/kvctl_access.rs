@@ -7,9 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_client::TcpConnector;
-use kv_server::level::Level;
-use kv_server::testing::{TestResult, run_at_level, run_on};
-use kv_server::{Listeners, Node};
+use kv_server::{
+    Listeners, Node,
+    testing::{TestResult, run_at_level, run_on},
+};
+use kv_state::level::Level;
 use tempfile::TempDir;
 use tokio::process::Command;
 

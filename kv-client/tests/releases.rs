@@ -34,7 +34,7 @@ async fn incompatible_node_is_skipped() -> Result<()> {
     assert!(reason.contains("release 2.1.0 speaks protocol versions 90 to 91"), "{reason}");
 
     // Node 1 is downgraded to a compatible release, and the other node dies.
-    fake.install(1, "0.2.0", (6, 7));
+    fake.install(1, "0.7.0", (6, 12));
     fake.kill(2);
     kv.put("key", "value 2").timeout(Duration::from_secs(10)).await?;
     Ok(())
@@ -48,7 +48,7 @@ async fn calls_fail_immediately_if_all_nodes_are_incompatible() -> Result<()> {
     }
     let release = env!("CARGO_PKG_VERSION");
     let text = format!(
-        "node-1:3330 (release 2.1.0) speaks protocol versions 90 to 91, this kv-client ({release}) 6 to 13"
+        "node-1:3330 (release 2.1.0) speaks protocol versions 90 to 91, this kv-client ({release}) 12 to 13"
     );
     let start = Instant::now();
     let kv = client(&fake, &[1, 2]).await;
@@ -63,7 +63,7 @@ async fn calls_fail_immediately_if_all_nodes_are_incompatible() -> Result<()> {
         assert_eq!((error.kind(), error.effect()), (ErrorKind::Protocol, Effect::None), "{error}");
         assert!(!error.is_retryable(), "the error is permanent");
         assert_eq!(error.to_string(), text);
-        assert_eq!(error.hint(), "install kv-client 2.0 or newer");
+        assert_eq!(error.hint(), "install kv-client 2.1.0 or newer");
     }
     assert_eq!(start.elapsed(), Duration::ZERO, "fails without retries");
 
@@ -72,6 +72,15 @@ async fn calls_fail_immediately_if_all_nodes_are_incompatible() -> Result<()> {
     let error = failure(client(&fake, &[1, 2]).await.get("key").await);
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_before_0_7_0_is_refused_with_the_remedy() {
+    let fake = Fake::new(1);
+    fake.install(1, "0.6.0", (6, 11));
+    let error = failure(client(&fake, &[1]).await.get("key").await);
+    assert_eq!(error.kind(), ErrorKind::Protocol, "{error}");
+    assert_eq!(error.hint(), "install release 0.7.0 or newer there");
 }
 
 #[tokio::test(start_paused = true)]

@@ -184,7 +184,7 @@ fn success_of_an_overtaken_attempt_is_returned() {
 
 fn response_lost() -> Act {
     let reason = "what was there before is compacted".to_owned();
-    Act::Fail(Fault::ResponseLost { node: 3, revision: 7, reason }.into())
+    Act::Fail(Fault::ResponseLost { node: 3, revision: 7, reason })
 }
 
 /// Makes a write that is overtaken at nodes 1 and 2. Those act once node 3 has responded with `last`, as all do from then on.
@@ -217,7 +217,7 @@ async fn success_of_either_of_two_overtaken_attempts_is_returned() {
 
 #[tokio::test(start_paused = true)]
 async fn refusal_is_definite_only_if_all_overtaken_attempts_are_refused() {
-    let refusal = Act::Fail(Fault::Compacted { requested: 1, oldest: 2 }.into());
+    let refusal = Act::Fail(Fault::Compacted { requested: 1, oldest: 2 });
     let effect = async |late| overtake_twice(late, refusal.clone()).await.unwrap_err().effect();
     assert_eq!(effect([refusal.clone(), refusal.clone()]).await, Effect::None);
     for other in [response_lost(), Act::Cut, Act::Never] {
@@ -244,7 +244,7 @@ async fn lost_response_is_requested_from_one_more_node() -> Result<()> {
 
 #[tokio::test(start_paused = true)]
 async fn lost_response_is_reported_however_the_call_ends() {
-    let expired = Act::Fail(Fault::SessionExpired { session: 1 }.into());
+    let expired = Act::Fail(Fault::SessionExpired { session: 1 });
     for last in [response_lost(), expired, Act::Never] {
         let fake = Fake::new(1);
         fake.script(1, [Act::Cut, response_lost(), last]);

@@ -11,7 +11,6 @@ pub mod config;
 #[cfg(feature = "embed")]
 #[expect(clippy::disallowed_methods, reason = "it runs on real threads")]
 mod embed;
-mod layers;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod require;
@@ -21,7 +20,6 @@ pub mod testing;
 
 #[cfg(feature = "embed")]
 pub use embed::{BuildError, Node, NodeBuilder};
-pub use layers::{identity, level, limits, raft_log, replica, snapshot, state_machine};
 #[doc(inline)]
 pub use lsm_store::small_file::SmallFileError;
 pub use server::{Listeners, Server, ServerFailure, StartError, StopHandle};

@@ -111,6 +111,11 @@ impl Leader {
                         | Message::TimeoutNow { .. }
                         | Message::Removed { .. }
                         | Message::Regressed { .. }
+                        | Message::Durable { .. }
+                        | Message::Applied
+                        | Message::AppliedReply { .. }
+                        | Message::LogEnd { .. }
+                        | Message::LogEndReply { .. }
                         | Message::SnapshotOffer { .. }
                         | Message::SnapshotUnderWay { .. } => continue,
                     };

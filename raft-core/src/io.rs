@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::{
     Ballot, ChangeError, Entry, Envelope, FetchId, LogIndex, LogPos, Membership, MembershipChange,
-    NodeId, PersistSeq, Quarantine, SnapshotMeta, Term, Ticket, peer::Packet,
+    NodeId, PersistSeq, Quarantine, SnapshotMeta, Term, Ticket,
 };
 
 /// An event passed to [`Raft::step`](crate::Raft::step), together with the current time.
@@ -239,28 +239,13 @@ pub enum Effect {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Effects {
     effects: Vec<Effect>,
-    /// The messages, if the driver takes them as packets rather than as [`Effect::Send`].
-    packets: Option<Vec<Packet>>,
 }
 
 impl Effects {
     /// Creates an empty buffer.
     #[must_use]
     pub const fn new() -> Self {
-        Self { effects: Vec::new(), packets: None }
-    }
-
-    /// Creates an empty buffer that keeps messages apart, for [`drain_packets`](Self::drain_packets).
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn with_packets() -> Self {
-        Self { effects: Vec::new(), packets: Some(Vec::new()) }
-    }
-
-    /// Removes and yields the messages that were kept apart.
-    #[doc(hidden)]
-    pub fn drain_packets(&mut self) -> impl Iterator<Item = Packet> {
-        self.packets.iter_mut().flat_map(|packets| packets.drain(..))
+        Self { effects: Vec::new() }
     }
 
     /// Returns whether the buffer is empty.
@@ -289,11 +274,8 @@ impl Effects {
         self.effects.push(effect);
     }
 
-    pub(crate) fn send(&mut self, packet: Packet) {
-        match &mut self.packets {
-            Some(packets) => packets.push(packet),
-            None => self.push(Effect::Send(packet.into())),
-        }
+    pub(crate) fn send(&mut self, envelope: Envelope) {
+        self.push(Effect::Send(envelope));
     }
 }
 

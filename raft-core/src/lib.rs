@@ -160,13 +160,10 @@ mod common;
 mod config;
 mod io;
 mod lease;
-mod legacy;
 mod log;
 mod membership;
 mod message;
 mod outbox;
-#[doc(hidden)]
-pub mod peer;
 mod progress;
 mod quarantine;
 mod raft;

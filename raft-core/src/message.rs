@@ -1,4 +1,4 @@
-//! Messages between nodes, as they were released. The core works with those of `peer.rs`.
+//! Messages between nodes.
 //!
 //! Messages are one-way, not RPCs: each travels in its own envelope, and the protocol tolerates loss, duplication and
 //! reordering.
@@ -23,7 +23,7 @@ pub struct Envelope {
     pub msg: Message,
 }
 
-/// A protocol message. The order of the variants is part of the wire format and must not change.
+/// A protocol message. The order of the variants is the wire format, so new ones go at the end.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Message {
     /// Leader to follower: entries after `prev`, possibly none (a heartbeat).
@@ -43,9 +43,6 @@ pub enum Message {
         read: ReadSeq,
     },
     /// Follower to leader: the log matches the leader's up to `matched`, durably.
-    ///
-    /// Leader to follower, with [pair quorums](crate::Raft::enable_pair_quorums): the leader's log is durable up to
-    /// `matched`, which is also the read index of the requests up to `read` once it is committed.
     AppendOk {
         /// The last index that is known to match the leader's log and is durable on the follower.
         matched: LogIndex,
@@ -87,18 +84,15 @@ pub enum Message {
         asked: Term,
     },
     /// Follower to leader: requests a read index for linearizable reads.
-    ///
-    /// Leader to follower: requests the follower's applied index. Releases before 0.4.0 do not respond.
     ReadIndex {
         /// The request id, chosen by the sender.
         id: Ticket,
     },
-    /// The response to [`Message::ReadIndex`], and to a follower's [`Message::Regressed`].
+    /// The response to [`Message::ReadIndex`].
     ReadIndexReply {
         /// The request id.
         id: Ticket,
-        /// The read index. In response to `Regressed`: an upper bound on the lost entries. From a follower: its applied
-        /// index, or 0 if it is unfit to lead.
+        /// The read index.
         index: LogIndex,
     },
     /// Leader to follower: campaign immediately (thesis §3.10). The follower's log matches the leader's.
@@ -123,12 +117,36 @@ pub enum Message {
     },
     /// Leader to follower: the follower has lost acknowledged entries and must enter quarantine until it has recovered
     /// them.
-    ///
-    /// Follower to leader: reports such a loss and requests the leader's last index. The response is a
-    /// [`Message::ReadIndexReply`]. A leader of release 0.1.0 does not respond.
     Regressed {
-        /// From the leader: an upper bound on the lost entries. From the follower: the request id.
+        /// An upper bound on the lost entries.
         had: LogIndex,
+    },
+    /// Leader to follower, with [pair quorums](crate::Raft::enable_pair_quorums): announces how much of the leader's log
+    /// is durable.
+    Durable {
+        /// The last durable index.
+        index: LogIndex,
+        /// Once `index` is committed, it is also the read index of the follower's requests up to this one.
+        read: Option<Ticket>,
+    },
+    /// Leader to follower: requests the follower's applied index.
+    Applied,
+    /// The response to [`Message::Applied`].
+    AppliedReply {
+        /// The follower's applied index, or `None` if it is unfit to lead.
+        index: Option<LogIndex>,
+    },
+    /// Follower to leader: reports that it has lost acknowledged entries, and requests the leader's last index.
+    LogEnd {
+        /// The request id, chosen by the sender.
+        id: Ticket,
+    },
+    /// The response to [`Message::LogEnd`].
+    LogEndReply {
+        /// The request id.
+        id: Ticket,
+        /// The leader's last index, which is an upper bound on the lost entries.
+        index: LogIndex,
     },
 }
 
@@ -138,12 +156,8 @@ impl Message {
     #[must_use]
     pub fn is_ordered(&self) -> bool {
         matches!(self, Self::Append { entries, probe, .. }
-            if is_ordered(entries, *probe))
+            if !entries.is_empty() || !probe.prev_was_acknowledged())
     }
-}
-
-pub(crate) fn is_ordered(entries: &[Entry], probe: ProbeId) -> bool {
-    !entries.is_empty() || !probe.prev_was_acknowledged()
 }
 
 /// The kind of a vote request.

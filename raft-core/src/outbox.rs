@@ -16,9 +16,8 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::{
-    Ballot, Effects, LogIndex, Micros, NodeId, PersistSeq, ProbeId, ReadSeq, Term,
-    peer::{Message, Packet},
-    writer::Writer,
+    Ballot, Effects, Envelope, LogIndex, Message, Micros, NodeId, PersistSeq, ProbeId, ReadSeq,
+    Term, writer::Writer,
 };
 
 /// The maximum number of held messages. A leader's window stays far below it.
@@ -38,9 +37,9 @@ struct Ack {
 }
 
 impl Ack {
-    fn packet(&self, from: NodeId, matched: LogIndex, promise: Duration) -> Packet {
+    fn envelope(&self, from: NodeId, matched: LogIndex, promise: Duration) -> Envelope {
         let Self { to, term, probe, echo, read, .. } = *self;
-        Packet { from, to, term, msg: Message::AppendOk { matched, probe, echo, read, promise } }
+        Envelope { from, to, term, msg: Message::AppendOk { matched, probe, echo, read, promise } }
     }
 }
 
@@ -54,10 +53,10 @@ pub(crate) struct Outbox {
     /// The highest read round acknowledged in `acked_term`.
     acked_read: ReadSeq,
     acked_term: Term,
-    free: Vec<Packet>,
-    after_ballot: Vec<Packet>,
-    after_stream: Vec<Packet>,
-    gated: Vec<(PersistSeq, Packet)>,
+    free: Vec<Envelope>,
+    after_ballot: Vec<Envelope>,
+    after_stream: Vec<Envelope>,
+    gated: Vec<(PersistSeq, Envelope)>,
     /// The number of messages dropped because a queue was full.
     pub(crate) overflowed: u64,
 }
@@ -80,20 +79,20 @@ impl Outbox {
 
     /// Sends `msg` with the next flush.
     pub(crate) fn send(&mut self, to: NodeId, term: Term, msg: Message) {
-        let packet = Packet { from: self.id, to, term, msg };
-        Self::put(&mut self.free, packet, &mut self.overflowed);
+        let envelope = Envelope { from: self.id, to, term, msg };
+        Self::put(&mut self.free, envelope, &mut self.overflowed);
     }
 
     /// Sends `msg` once the ballot is durable.
     pub(crate) fn send_after_ballot(&mut self, to: NodeId, term: Term, msg: Message) {
-        let packet = Packet { from: self.id, to, term, msg };
-        Self::put(&mut self.after_ballot, packet, &mut self.overflowed);
+        let envelope = Envelope { from: self.id, to, term, msg };
+        Self::put(&mut self.after_ballot, envelope, &mut self.overflowed);
     }
 
     /// Sends `msg` once everything written so far is durable.
     pub(crate) fn send_after_stream(&mut self, to: NodeId, term: Term, msg: Message) {
-        let packet = Packet { from: self.id, to, term, msg };
-        Self::put(&mut self.after_stream, packet, &mut self.overflowed);
+        let envelope = Envelope { from: self.id, to, term, msg };
+        Self::put(&mut self.after_stream, envelope, &mut self.overflowed);
     }
 
     /// Queues an acknowledgement to the leader `to` that the logs match up to `matched`. Acknowledgements since the
@@ -130,28 +129,28 @@ impl Outbox {
             self.acked_read = ReadSeq(0);
         }
         let durable = writer.durable();
-        self.gated.retain_mut(|(gate, packet)| {
-            if packet.term < ballot.term {
+        self.gated.retain_mut(|(gate, envelope)| {
+            if envelope.term < ballot.term {
                 return false;
             }
             if *gate > durable {
                 return true;
             }
-            out.send(packet.clone());
+            out.send(envelope.clone());
             false
         });
-        for packet in self.free.drain(..) {
-            out.send(packet);
+        for envelope in self.free.drain(..) {
+            out.send(envelope);
         }
         let ballot_gate = writer.ballot_gate();
         let stream_gate = (writer.issued() > durable).then(|| writer.issued());
         for (queue, gate) in
             [(&mut self.after_ballot, ballot_gate), (&mut self.after_stream, stream_gate)]
         {
-            for packet in queue.drain(..).filter(|packet| packet.term >= ballot.term) {
+            for envelope in queue.drain(..).filter(|envelope| envelope.term >= ballot.term) {
                 match gate {
-                    None => out.send(packet),
-                    Some(gate) if self.gated.len() < MAX_GATED => self.gated.push((gate, packet)),
+                    None => out.send(envelope),
+                    Some(gate) if self.gated.len() < MAX_GATED => self.gated.push((gate, envelope)),
                     Some(_) => self.overflowed += 1,
                 }
             }
@@ -164,25 +163,25 @@ impl Outbox {
         let ballot_gate = writer.ballot_gate();
         let Some(gate) = writer.log_gate(ack.matched).max(ballot_gate) else {
             self.acked_read = self.acked_read.max(ack.read);
-            out.send(ack.packet(self.id, ack.matched, self.promise));
+            out.send(ack.envelope(self.id, ack.matched, self.promise));
             return;
         };
         // The leader's reads and its quorum check need not wait for this node's disk.
         if ballot_gate.is_none() && (ack.is_heartbeat || ack.read > self.acked_read) {
             self.acked_read = self.acked_read.max(ack.read);
             let durable = ack.matched.min(writer.durable_index());
-            out.send(ack.packet(self.id, durable, self.promise));
+            out.send(ack.envelope(self.id, durable, self.promise));
         }
-        let packet = ack.packet(self.id, ack.matched, self.promise);
+        let envelope = ack.envelope(self.id, ack.matched, self.promise);
         if let Some((last_gate, last)) = self.gated.last_mut()
             && *last_gate == gate
-            && last.to == packet.to
+            && last.to == envelope.to
             && matches!(last.msg, Message::AppendOk { .. })
         {
             // Both wait for the same write, and the later response subsumes the earlier one.
-            *last = packet;
+            *last = envelope;
         } else if self.gated.len() < MAX_GATED {
-            self.gated.push((gate, packet));
+            self.gated.push((gate, envelope));
         } else {
             self.overflowed += 1;
         }
@@ -191,7 +190,7 @@ impl Outbox {
     /// Drops unsent vote requests when a candidacy ends.
     pub(crate) fn withdraw_votes(&mut self) {
         self.after_stream.clear();
-        self.gated.retain(|(_, packet)| !matches!(packet.msg, Message::Vote { .. }));
+        self.gated.retain(|(_, envelope)| !matches!(envelope.msg, Message::Vote { .. }));
     }
 
     /// Returns the number of held messages.
@@ -208,9 +207,9 @@ impl Outbox {
         self.gated.clear();
     }
 
-    fn put(queue: &mut Vec<Packet>, packet: Packet, overflowed: &mut u64) {
+    fn put(queue: &mut Vec<Envelope>, envelope: Envelope, overflowed: &mut u64) {
         if queue.len() < MAX_GATED {
-            queue.push(packet);
+            queue.push(envelope);
         } else {
             *overflowed += 1;
         }
@@ -218,10 +217,10 @@ impl Outbox {
 
     pub(crate) fn check_invariants(&self, writer: &Writer) {
         assert!(self.gated.len() <= MAX_GATED, "{} messages are held back", self.gated.len());
-        for (gate, packet) in &self.gated {
+        for (gate, envelope) in &self.gated {
             assert!(
                 *gate <= writer.issued(),
-                "{packet:?} waits for write {gate}, only {} were issued",
+                "{envelope:?} waits for write {gate}, only {} were issued",
                 writer.issued()
             );
         }

@@ -10,8 +10,7 @@
 //! which has all committed entries (Raft §5.4.3) and all entries that it has sent itself: its last index at any time
 //! after the loss covers every entry that matters. The response also overrides the index on disk, since an index that
 //! no leader has would never be reached. A committed entry from a term later than any before the loss also ends the
-//! quarantine, because its leader was elected without this node. This is how a quarantine ends under a leader of
-//! release 0.1.0, which does not respond.
+//! quarantine, because its leader was elected without this node.
 //!
 //! A leader detects a loss when a follower rejects a message whose `prev` it had acknowledged *before* the message was
 //! sent (`progress.rs`); heartbeats use the last acknowledged entry as `prev`. Since messages can be lost, the leader
@@ -24,7 +23,7 @@
 use alloc::vec::Vec;
 
 use crate::{
-    LogIndex, LogPos, NodeId, Term, Ticket, common::Common, peer::Message, raft::Raft, role::Role,
+    LogIndex, LogPos, Message, NodeId, Term, Ticket, common::Common, raft::Raft, role::Role,
 };
 
 /// The condition that ends the voting restriction of a node that has lost part of its log.

@@ -11,11 +11,10 @@ use core::time::Duration;
 use alloc::{sync::Arc, vec::Vec};
 
 use crate::{
-    Attributes, Config, Effect, Effects, Entry, FatalError, FetchFailed, FetchId, Input,
-    Membership, MembershipChange, Micros, NodeId, Recovered, Reject, RoleChange, RoleKind,
+    Attributes, Config, Effect, Effects, Entry, Envelope, FatalError, FetchFailed, FetchId, Input,
+    Membership, MembershipChange, Message, Micros, NodeId, Recovered, Reject, RoleChange, RoleKind,
     StartError, Status, Term, Ticket,
     common::Common,
-    peer::{Message, Packet},
     read_index::Requester,
     role::{ElectionTimer, Follower, Role, leader::AppendResponse},
 };
@@ -92,7 +91,7 @@ impl Raft {
     pub fn step(&mut self, now: Micros, input: Input) {
         self.common.now = self.common.now.max(now);
         match input {
-            Input::Message(envelope) => self.on_message(self.interpret(envelope.into())),
+            Input::Message(envelope) => self.on_message(envelope),
             Input::Propose { ticket, commands } => match &mut self.role {
                 Role::Leader(leader) => leader.on_propose(&mut self.common, ticket, commands),
                 Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Halted => {
@@ -290,15 +289,8 @@ impl Raft {
         }
     }
 
-    /// Like [`step`](Self::step) with [`Input::Message`].
-    #[doc(hidden)]
-    pub fn receive(&mut self, now: Micros, packet: Packet) {
-        self.common.now = self.common.now.max(now);
-        self.on_message(packet);
-    }
-
-    fn on_message(&mut self, packet: Packet) {
-        let Packet { from, to, term, msg } = packet;
+    fn on_message(&mut self, envelope: Envelope) {
+        let Envelope { from, to, term, msg } = envelope;
         if matches!(self.role, Role::Halted) {
             return;
         }

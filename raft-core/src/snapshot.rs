@@ -29,10 +29,9 @@
 use alloc::sync::Arc;
 
 use crate::{
-    Effect, Effects, FatalError, FetchId, LogIndex, LogPos, Membership, Micros, NodeId, PersistSeq,
-    Term,
+    Effect, Effects, FatalError, FetchId, LogIndex, LogPos, Membership, Message, Micros, NodeId,
+    PersistSeq, Term,
     common::Common,
-    peer::Message,
     raft::Raft,
     role::{ElectionTimer, Role},
 };

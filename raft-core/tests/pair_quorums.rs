@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::{
     Config, Envelope, Input, Leases, LogIndex, Message, Micros, NodeChange, NodeId, NodeInfo,
-    Outcome, ProbeId, Quarantine, Raft, ReadSeq, Reject, Term, Ticket, VoteKind,
+    Outcome, Quarantine, Raft, Reject, Term, Ticket, VoteKind,
 };
 
 use crate::{
@@ -82,7 +82,7 @@ fn read_with_one_round_trip(cluster: &mut Cluster, follower: NodeId) -> Ticket {
 }
 
 fn is_announced(cluster: &Cluster) -> bool {
-    cluster.network.iter().any(|it| it.from == n(1) && matches!(it.msg, Message::AppendOk { .. }))
+    cluster.network.iter().any(|it| it.from == n(1) && matches!(it.msg, Message::Durable { .. }))
 }
 
 #[test]
@@ -113,8 +113,7 @@ fn announcement_does_not_commit_an_entry_of_another_leader() {
     cluster.persist(leader, usize::MAX);
     // The leader itself announces nothing while node 3 is away, but an earlier announcement may be delayed.
     let (term, matched) = (cluster.status(leader).ballot.term, cluster.status(leader).durable);
-    let (probe, echo, read, promise) = (ProbeId(1), Micros(0), ReadSeq(0), Duration::ZERO);
-    let msg = Message::AppendOk { matched, probe, echo, read, promise };
+    let msg = Message::Durable { index: matched, read: None };
     let announcement = Envelope { from: leader, to: n(3), term, msg };
     cluster.cut.clear();
     cluster.timeout(leader);
@@ -171,7 +170,8 @@ fn follower_that_has_lost_its_commit_does_not_deny_it() {
     cluster.crash(n(2), 0);
     cluster.lose(n(2), at(index) - 1, Some(Quarantine::Until(index)));
     cluster.restart(n(2));
-    cluster.drop_if = |envelope| matches!(envelope.msg, Message::Regressed { .. });
+    cluster.drop_if =
+        |envelope| matches!(envelope.msg, Message::Regressed { .. } | Message::LogEnd { .. });
     let read = cluster.read(n(1));
     deliver_all(&mut cluster);
     assert_eq!(end(&cluster, read), None, "the leader does not know of the loss");

@@ -225,6 +225,17 @@ pub(crate) fn any_message() -> impl Strategy<Value = Message> {
         any_pos().prop_map(|at| Message::SnapshotOffer { at }),
         any::<u64>().prop_map(|had| Message::Regressed { had: LogIndex(had) }),
         any::<u64>().prop_map(|at| Message::SnapshotUnderWay { at: LogIndex(at) }),
+        (any::<u64>(), any::<Option<u64>>()).prop_map(|(index, read)| Message::Durable {
+            index: LogIndex(index),
+            read: read.map(Ticket)
+        }),
+        Just(Message::Applied),
+        any::<Option<u64>>().prop_map(|index| Message::AppliedReply { index: index.map(LogIndex) }),
+        any::<u64>().prop_map(|id| Message::LogEnd { id: Ticket(id) }),
+        (any::<u64>(), any::<u64>()).prop_map(|(id, index)| Message::LogEndReply {
+            id: Ticket(id),
+            index: LogIndex(index)
+        }),
     ]
 }
 

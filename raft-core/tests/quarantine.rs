@@ -230,9 +230,9 @@ fn repaired_node_votes_again_without_leader_change() {
     assert_eq!(cluster.checks.outcomes.get(&ticket), Some(&End::Applied), "writes resume");
 }
 
-/// Matches node 2's log-end requests. Dropping them simulates a leader of release 0.1.0, which ignores them.
+/// Matches node 2's log-end requests.
 fn is_log_end_request(envelope: &Envelope) -> bool {
-    envelope.from == n(2) && matches!(envelope.msg, Message::Regressed { .. })
+    envelope.from == n(2) && matches!(envelope.msg, Message::LogEnd { .. })
 }
 
 /// Without a response, the node needs a committed entry of a later term: an entry of the same term may precede the end
@@ -294,7 +294,7 @@ fn stale_log_end_does_not_end_quarantine() {
         cluster.now = cluster.now.after(Duration::from_millis(10));
         cluster.input(n(1), Input::Timer);
         for envelope in core::mem::take(&mut cluster.network) {
-            if matches!(envelope.msg, Message::ReadIndexReply { .. }) {
+            if matches!(envelope.msg, Message::LogEndReply { .. }) {
                 old = Some(envelope);
             } else {
                 cluster.deliver(envelope);
@@ -307,7 +307,7 @@ fn stale_log_end_does_not_end_quarantine() {
     run(&mut cluster, 100);
     // The node has acknowledged more entries since, and loses those as well.
     lose(&mut cluster, n(2), 6, Some(Quarantine::After(Term(1))));
-    cluster.drop_if = |it| matches!(it.msg, Message::ReadIndexReply { .. });
+    cluster.drop_if = |it| matches!(it.msg, Message::LogEndReply { .. });
     cluster.timeout(n(1));
     cluster.settle();
     cluster.input(n(2), Input::Message(old.expect("kept above")));

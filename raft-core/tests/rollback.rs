@@ -242,8 +242,7 @@ fn follower_remembers_what_its_leader_had_on_disk() {
     raft.enable_pair_quorums();
     receive(&mut raft, first_entry(21));
     perform(&mut raft, Input::Persisted { upto: raft_core::PersistSeq(1) });
-    let (probe, echo, read, promise) = (ProbeId(1), Micros(0), ReadSeq(0), Duration::ZERO);
-    receive(&mut raft, Message::AppendOk { matched: LogIndex(22), probe, echo, read, promise });
+    receive(&mut raft, Message::Durable { index: LogIndex(22), read: None });
     let msg = Message::Vote { kind: VoteKind::Real, last: pos(3, 20) };
     perform(&mut raft, Input::Message(Envelope { from: n(2), to: n(1), term: Term(4), msg }));
     assert_eq!([2, 3].map(|id| raft.committed_on(n(id)).0), [21, 0]);

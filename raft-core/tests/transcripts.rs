@@ -578,6 +578,11 @@ fn kind(msg: &Message) -> &'static str {
         Message::SnapshotOffer { .. } => "snapshot-offer",
         Message::Regressed { .. } => "regressed",
         Message::SnapshotUnderWay { .. } => "snapshot-under-way",
+        Message::Durable { .. } => "durable",
+        Message::Applied => "applied",
+        Message::AppliedReply { .. } => "applied-reply",
+        Message::LogEnd { .. } => "log-end",
+        Message::LogEndReply { .. } => "log-end-reply",
     }
 }
 
@@ -634,7 +639,13 @@ fn format_effect(id: NodeId, effect: &Effect) -> String {
                 Message::VoteReply { granted, asked, .. } => {
                     format!("{} for term {asked}", if *granted { "granted" } else { "refused" })
                 }
-                Message::ReadIndex { .. } => "requested".to_owned(),
+                Message::ReadIndex { .. } | Message::Applied | Message::LogEnd { .. } => {
+                    "requested".to_owned()
+                }
+                Message::Durable { index, .. } | Message::LogEndReply { index, .. } => {
+                    format!("up to {index}")
+                }
+                Message::AppliedReply { index } => format!("{index:?}"),
                 Message::ReadIndexReply { index, .. } => format!("from {index}"),
                 Message::TimeoutNow { at } => format!("at {}/{}", at.term, at.index),
                 Message::Removed { at } | Message::SnapshotUnderWay { at } => format!("at {at}"),

@@ -37,12 +37,6 @@ const ITEM_HEADER_BYTES: usize = 2 + 2;
 pub(crate) const EXTENSION_BYTES_MAX: usize =
     6 * ITEM_HEADER_BYTES + 2 * 2 + RELEASE_BYTES_MAX + 3 * 2 + ADVICE_BYTES_MAX + 8;
 
-/// The optional features that a listener announces. They are not part of `Hello`, whose fields are frozen.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Capabilities {
-    pub(crate) parks_watches: bool,
-}
-
 /// The decoded items of an extension.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Extension {
@@ -51,7 +45,8 @@ pub(crate) struct Extension {
     pub(crate) levels: Option<Levels>,
     pub(crate) advice: Option<String>,
     pub(crate) start: Option<u64>,
-    pub(crate) capabilities: Capabilities,
+    /// Whether to send item 16, without which a client of release 0.7.0 limits itself to 900 watches.
+    pub(crate) parks_watches: bool,
 }
 
 impl Default for Extension {
@@ -64,7 +59,7 @@ impl Default for Extension {
             levels: None,
             advice: None,
             start: None,
-            capabilities: Capabilities::default(),
+            parks_watches: false,
         }
     }
 }
@@ -89,7 +84,7 @@ impl Extension {
             out.put_u16_le(8);
             out.put_u64_le(start);
         }
-        if self.capabilities.parks_watches {
+        if self.parks_watches {
             write_numbers(out, PARKS_WATCHES, &[]);
         }
     }
@@ -134,7 +129,7 @@ impl Extension {
                         content.try_into().map_err(|_short| malformed("its length is wrong"))?;
                     read.start = Some(u64::from_le_bytes(start));
                 }
-                PARKS_WATCHES => read.capabilities.parks_watches = true,
+                PARKS_WATCHES => read.parks_watches = true,
                 _later => {}
             }
             (bytes, last) = (rest, tag);
@@ -186,7 +181,7 @@ mod tests {
             versions: Versions { lowest: 6, highest: 9 },
             release: "2.1.0".to_owned(),
             levels: Some(Levels { lowest: 1, highest: 4, in_force: 3 }),
-            capabilities: Capabilities::default(),
+            parks_watches: false,
             advice: Some("do this".to_owned()),
             start: Some(7),
         }

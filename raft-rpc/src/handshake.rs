@@ -21,7 +21,7 @@ use std::{fmt, io, time::Duration};
 use bytes::{Buf, BufMut as _};
 use kv_net::Io;
 pub use kv_net::Port;
-use kv_types::{Levels, Versions};
+use kv_types::{Levels, OLDEST_VERSION, Versions};
 use raft_core::NodeId;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -30,7 +30,7 @@ use tokio::{
 
 use crate::{
     NoCommonVersion, Program, Refusal, Refused,
-    extension::{Capabilities, EXTENSION_BYTES_MAX, Extension},
+    extension::{EXTENSION_BYTES_MAX, Extension},
 };
 
 /// The maximum size of a `Hello` in bytes, excluding its length prefix.
@@ -41,6 +41,10 @@ pub const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 const MAGIC: [u8; 8] = *b"raft-kv\n";
 /// The constant that follows the magic, regardless of the supported versions.
 const HEADER_VERSION: u32 = 6;
+/// The highest version that a node of release 0.7.0 claims until it has opened its data directory. Until then it exchanges no
+/// frames: it only refuses connections, and takes part in discovery.
+const UNOPENED_VERSION: u16 = 10;
+const _: () = assert!(OLDEST_VERSION == 12, "delete `UNOPENED_VERSION` with the support for 0.7.0");
 /// The size of a `Hello` without address and extension.
 const HELLO_BYTES: usize = 8 + 4 + 1 + 8 + 8 + 16 + 16 + 1 + 16 + 16 + 2;
 /// The maximum size of the address in bytes. A host name has at most 253.
@@ -82,9 +86,9 @@ pub enum Purpose {
     Snapshot = 3,
     /// Client requests, on a client port.
     Client = 4,
-    /// A query from a node that has no id yet, on a peer port. Since protocol version 9.
+    /// A query from a node that has no id yet, on a peer port.
     Discovery = 5,
-    /// The repair of a damaged member, on a peer port. Since protocol version 10.
+    /// The repair of a damaged member, on a peer port.
     Repair = 6,
 }
 
@@ -148,11 +152,11 @@ pub struct Hello {
     pub versions: Versions,
     /// The sender's release, such as `0.2.0`.
     pub release: String,
-    /// The feature levels that the sender supports; `None` for a client and for release 0.1.0.
+    /// The feature levels that the sender supports; `None` for a client.
     pub levels: Option<Levels>,
     /// The remedy for a refusal.
     pub advice: Option<String>,
-    /// A random id of the sender's process; `None` for a client and for release 0.1.0.
+    /// A random id of the sender's process; `None` for a client.
     pub start: Option<u64>,
 }
 
@@ -258,6 +262,15 @@ impl Hello {
         Ok(())
     }
 
+    /// Returns this `Hello` as a node of release 0.7.0 must see it that has yet to open its data directory.
+    fn for_unopened(&self) -> Self {
+        let lowest = match self.versions.lowest {
+            OLDEST_VERSION => UNOPENED_VERSION,
+            other => other,
+        };
+        Self { versions: Versions { lowest, ..self.versions }, ..self.clone() }
+    }
+
     /// Negotiates the protocol version with the sender of `theirs`.
     fn version_with(&self, theirs: &Self) -> Result<u16, NoCommonVersion> {
         let program =
@@ -270,10 +283,6 @@ impl Hello {
     /// Encodes this `Hello` with its length prefix.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        self.encode_with(Capabilities::default())
-    }
-
-    fn encode_with(&self, capabilities: Capabilities) -> Vec<u8> {
         // Omit an overlong address, which could not be dialled anyway.
         let address = self.address.as_deref().filter(|address| address.len() <= ADDRESS_BYTES_MAX);
         let address = address.unwrap_or_default();
@@ -284,7 +293,7 @@ impl Hello {
             levels: self.levels,
             advice: self.advice.clone(),
             start: self.start,
-            capabilities,
+            parks_watches: self.purpose == Purpose::Client && self.node.is_some(),
         }
         .write(&mut extension);
         let length = HELLO_BYTES + address.len() + extension.len();
@@ -313,11 +322,7 @@ impl Hello {
     ///
     /// # Errors
     /// Fails if `body` is not a valid `Hello`.
-    pub fn decode(body: &[u8]) -> Result<Self, HandshakeError> {
-        Self::decode_in_full(body).map(|(hello, _capabilities)| hello)
-    }
-
-    fn decode_in_full(mut body: &[u8]) -> Result<(Self, Capabilities), HandshakeError> {
+    pub fn decode(mut body: &[u8]) -> Result<Self, HandshakeError> {
         let length = body.len();
         if body.first_chunk() != Some(&MAGIC) {
             return Err(HandshakeError::NotThisProtocol {
@@ -344,9 +349,9 @@ impl Hello {
         let address = std::str::from_utf8(address).ok().filter(|address| !address.is_empty());
         let purpose =
             Purpose::from_number(purpose).ok_or(HandshakeError::Purpose { found: purpose })?;
-        let Extension { versions, release, levels, advice, start, capabilities } =
+        let Extension { versions, release, levels, advice, start, .. } =
             Extension::read(extension)?;
-        let hello = Self {
+        Ok(Self {
             purpose,
             generation,
             node: NodeId::new(node),
@@ -359,8 +364,7 @@ impl Hello {
             levels,
             advice,
             start,
-        };
-        Ok((hello, capabilities))
+        })
     }
 }
 
@@ -435,26 +439,19 @@ impl From<Refusal> for HandshakeError {
 /// # Errors
 /// Fails if the handshake fails or the listener refuses the connection.
 pub async fn dial(io: &mut Io, ours: &Hello) -> Result<(Hello, u16), HandshakeError> {
-    dial_in_full(io, ours).await.map(|(hello, version, _capabilities)| (hello, version))
-}
-
-/// Like [`dial`], and also returns the listener's capabilities.
-pub(crate) async fn dial_in_full(
-    io: &mut Io,
-    ours: &Hello,
-) -> Result<(Hello, u16, Capabilities), HandshakeError> {
+    let claimed = ours.for_unopened();
     let exchange = async {
-        io.write_all(&ours.encode()).await?;
+        io.write_all(&claimed.encode()).await?;
         io.flush().await?;
         read(io).await
     };
-    let (answer, capabilities) =
+    let answer =
         timeout(HELLO_TIMEOUT, exchange).await.map_err(|_late| HandshakeError::Timeout)??;
     // Check the versions first: a mismatch explains a refusal better than its code does.
-    let version = ours.version_with(&answer)?;
+    let version = if answer.node.is_none() { &claimed } else { ours }.version_with(&answer)?;
     match answer.refusal {
         Some(refusal) => Err(Refused { refusal, advice: answer.advice }.into()),
-        None => Ok((answer, version, capabilities)),
+        None => Ok((answer, version)),
     }
 }
 
@@ -495,8 +492,11 @@ pub async fn receive_after(
 ) -> Result<(Hello, u16), HandshakeError> {
     let received = timeout(HELLO_TIMEOUT, read_after(first, io));
     let received = received.await.map_err(|_late| HandshakeError::Timeout)?;
-    let agreed = received.and_then(|(theirs, _capabilities)| {
-        let version = ours.version_with(&theirs)?;
+    let agreed = received.and_then(|theirs| {
+        let version = match (theirs.purpose, theirs.node) {
+            (Purpose::Discovery, None) => ours.for_unopened().version_with(&theirs)?,
+            _ => ours.version_with(&theirs)?,
+        };
         Ok((theirs, version))
     });
     let refused: Refused = match &agreed {
@@ -529,16 +529,10 @@ pub async fn receive_after(
 /// # Errors
 /// Fails on a timeout or an I/O error.
 pub async fn answer(io: &mut Io, ours: &Hello) -> Result<(), HandshakeError> {
-    answer_with(io, ours, Capabilities::default()).await
-}
-
-pub(crate) async fn answer_with(
-    io: &mut Io,
-    ours: &Hello,
-    capabilities: Capabilities,
-) -> Result<(), HandshakeError> {
+    let is_discovery = ours.purpose == Purpose::Discovery;
+    let encoded = if is_discovery { ours.for_unopened().encode() } else { ours.encode() };
     let write = async {
-        io.write_all(&ours.encode_with(capabilities)).await?;
+        io.write_all(&encoded).await?;
         io.flush().await
     };
     timeout(HELLO_TIMEOUT, write).await.map_err(|_late| HandshakeError::Timeout)??;
@@ -553,13 +547,13 @@ fn closed(error: io::Error) -> HandshakeError {
     }
 }
 
-async fn read(io: &mut Io) -> Result<(Hello, Capabilities), HandshakeError> {
+async fn read(io: &mut Io) -> Result<Hello, HandshakeError> {
     let mut first = [0; 4];
     io.read_exact(&mut first).await.map_err(closed)?;
     read_after(first, io).await
 }
 
-async fn read_after(length: [u8; 4], io: &mut Io) -> Result<(Hello, Capabilities), HandshakeError> {
+async fn read_after(length: [u8; 4], io: &mut Io) -> Result<Hello, HandshakeError> {
     let length = u32::from_le_bytes(length) as usize;
     if length > HELLO_BYTES_MAX {
         return Err(HandshakeError::TooLong { length });
@@ -567,5 +561,5 @@ async fn read_after(length: [u8; 4], io: &mut Io) -> Result<(Hello, Capabilities
     // This is the only allocation based on a length prefix, and it is at most 4 KiB.
     let mut body = vec![0; length];
     io.read_exact(&mut body).await.map_err(closed)?;
-    Hello::decode_in_full(&body)
+    Hello::decode(&body)
 }

@@ -1,9 +1,10 @@
 //! The wire protocol between nodes, and between clients and nodes.
 //!
-//! * [`Kv`], [`Peer`], [`Forward`] and [`Snapshots`]: the services. Their wire types are re-exported from `kv-types`.
+//! * [`Peer`] carries the messages of `raft-core`. [`Native`], [`Leader`], [`Snapshots`] and [`Repairs`] are the other services of the
+//!   key-value store.
 //! * [`ClientCodec`] and [`ServerCodec`]: framing and serialization.
 //! * [`handshake`]: the exchange of `Hello` messages that opens every connection and negotiates its protocol version.
-//! * [`Since`]: the protocol version that introduced each message. Unsupported messages are never sent.
+//! * [`Since`]: the protocol version that introduced each request. Unsupported requests are never sent.
 //! * [`connect_client`] and its siblings: the client side of a connection, over any [`Connector`].
 //! * [`serve()`]: the request loop of the server side.
 //! * [`Link`]: a reconnecting connection to one peer.
@@ -50,65 +51,33 @@
 
 #![deny(clippy::indexing_slicing)]
 
-#[doc(hidden)]
-pub mod clients;
+mod clients;
 mod codec;
-#[cfg(feature = "etcd")]
-pub mod etcd;
 mod extension;
 pub mod handshake;
-mod kv;
-mod legacy;
 mod link;
-#[doc(hidden)]
-pub mod nodes;
+mod nodes;
 mod peer;
 mod refusal;
 mod serve;
-mod since;
+mod services;
 mod transport;
-mod typed;
 
-pub use codec::*;
+pub use clients::{AcceptedClient, Watches, serve_client};
+pub use codec::{pacing::SendBacklog, *};
 pub use handshake::{
     ClusterId, HELLO_BYTES_MAX, HELLO_TIMEOUT, HandshakeError, Hello, Port, Purpose, StorageId,
 };
-pub use kv::*;
 #[cfg(feature = "tls")]
 pub use kv_net::tls;
 pub use kv_net::{
-    ByteStream, Connector, Gathered, InProcessConnector, InProcessListener, Io, RequestMemory,
-    Reservation, TcpConnector, Turns, UNIX_ADDRESS, first_success, gather, tcp_io, widen_backlog,
+    ByteStream, Connector, InProcessConnector, InProcessListener, Io, TcpConnector, tcp_io,
 };
-pub use kv_types::{
-    ANONYMOUS, AccessBackup, AccessChange, AccessReport, AdminRequest, AdminResponse,
-    BCRYPT_COST_MAX, CLIENT_FRAME_BYTES, Change, ChangeLog, Check, Compare, CompareKeys, Condition,
-    Consistency, DESCRIPTION_TABLE, EtcdImport, GetRequest, Growing, IMPORT_MARKER, Import,
-    ImportStage, Inspection, KeyRange, KeyValue, LEASE_HOLD, LeaseStatus, Levels, LoggedIn, Login,
-    MemberChange, MemberStatus, NATIVE_LOCKS, NESTING_MAX, NEWEST_VERSION, Nested, NodeDescription,
-    NodeStatus, OLDEST_VERSION, OPERATOR, OrderedOperation, OrderedRead, OrderedTransaction,
-    PeerStatus, Permission, Projection, READER, RESTORE_MARKER, ROOT, RangeRequest, Redacted,
-    Relation, Request, Response, RestoreMode, Role, RoleReport, Secret, SelfReport, SessionTag,
-    Since, SnapshotAsk, SnapshotChunk, SnapshotDescription, SnapshotPart, SnapshotRefusal,
-    StorageState, TimedRequest, Transaction, TransactionOperation, TransactionResult,
-    UNNAMED_RELEASE, Update, UserBackup, UserReport, ValueError, Versions, WatchRequest, WireError,
-    WriteOperation, WriteRequest, bcrypt_cost, first_release, is_valid_name, lock_queue, only,
-    other_lock_queue,
-};
-pub use kv_types::{AlarmKind, ClusterAlarm};
-pub use kv_types::{
-    BackupChange, BackupMode, BackupReport, BackupRequest, BackupStatus, Backups, Incarnation,
-    IncarnationId, IncarnationOrigin,
-};
-pub use kv_types::{LOCKED_HASH, NAME_BYTES_MAX, TokenId, show_name};
-pub use kv_types::{MemberUpdate, NewMember};
-#[doc(hidden)]
-pub use kv_types::{QuotaUse, Sizes, SpacePage, SpaceRequest};
-pub use kv_types::{RepairRequest, RepairResponse};
-pub use kv_types::{STAMPS_MAX, WireStamp, from_unix_ms, unix_ms};
+pub use kv_types::{Levels, Versions};
 pub use link::{Dropped, Link, LinkOptions, LinkOwner, LinkStatus, LinkTask, wire_bytes};
+pub use nodes::{AcceptedPeer, serve_leader, serve_peer};
 pub use peer::*;
-pub use raft_core::NodeId;
 pub use refusal::*;
-pub use serve::{AnswerDelay, DELIVER_ANSWER_DELAY, serve, serve_with_delay};
+pub use serve::serve;
+pub use services::*;
 pub use transport::*;

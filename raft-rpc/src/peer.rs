@@ -1,52 +1,86 @@
-//! The services between nodes: consensus messages, forwarded writes, and snapshots.
+//! [`Peer`]: the service for consensus messages.
+//!
+//! tarpc would generate these types, but its service would then see whether a call is a probe, which concerns only the transport.
 
-use bytes::Bytes;
-use kv_types::{
-    AdminRequest, RepairRequest, RepairResponse, Response, SnapshotAsk, SnapshotPart,
-    SnapshotRefusal, WireError,
-};
 use raft_core::Envelope;
 use serde::{Deserialize, Serialize};
+use tarpc::{
+    RequestName, ServerError,
+    client::{Channel, RpcError},
+    context::Context,
+    server::Serve,
+};
 
-/// Consensus messages (handshake purpose `Raft`).
-#[tarpc::service]
-pub trait Peer {
+use crate::Since;
+
+/// The receiver of consensus messages (handshake purpose `Raft`).
+pub trait Peer: Sized {
     /// Enqueues a batch. The response only acknowledges receipt; replies to the messages travel on the receiver's own
     /// connection. A batch that does not fit in the queue is dropped, since Raft retransmits.
-    async fn deliver(batch: Vec<Envelope>);
+    fn deliver(self, context: Context, batch: Vec<Envelope>) -> impl Future<Output = ()>;
+
+    /// Returns the handler for [`serve`](crate::serve()).
+    fn serve(self) -> ServePeer<Self> {
+        ServePeer(self)
+    }
 }
 
-/// Client writes forwarded from a follower to the leader (handshake purpose `Forward`).
-#[tarpc::service]
-pub trait Forward {
-    /// Proposes encoded commands and responds once all are applied. They are never forwarded again: a node that is not
-    /// the leader returns [`WireError::NotLeader`].
-    async fn forward(batch: Vec<ForwardedCommand>) -> Vec<Result<Response, WireError>>;
-    /// Executes an administrative request and responds on completion. It is never forwarded again.
-    async fn administer(timeout_ms: u32, request: AdminRequest) -> Result<Response, WireError>;
+/// A call of [`Peer`].
+#[derive(Debug, Serialize, Deserialize)]
+pub enum PeerRequest {
+    /// [`Peer::deliver`].
+    Deliver {
+        /// The messages.
+        batch: Vec<Envelope>,
+        /// Whether the response is needed at once, with all that are delayed.
+        is_probe: bool,
+    },
 }
 
-/// A client's write, encoded by the node that received it, with its remaining timeout.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ForwardedCommand {
-    /// Remaining time in milliseconds. In protocol version 10, the highest bit lets a leader of release 0.5.0 defer its response.
-    pub timeout_ms: u32,
-    /// The command, in the state machine's encoding.
-    pub command: Bytes,
-    /// Whether to return the previous value. This does not affect the state, so it is not part of the command.
-    pub return_previous: bool,
+impl Since for PeerRequest {}
+
+impl RequestName for PeerRequest {
+    fn name(&self) -> &str {
+        "Peer.deliver"
+    }
 }
 
-/// Snapshots of the state (handshake purpose `Snapshot`).
-#[tarpc::service]
-pub trait Snapshots {
-    /// Serves one snapshot request. A receiver has one request in flight at a time.
-    async fn fetch(ask: SnapshotAsk) -> Result<SnapshotPart, SnapshotRefusal>;
+/// The response to a [`PeerRequest`].
+#[derive(Debug, Serialize, Deserialize)]
+pub enum PeerResponse {
+    /// The batch has arrived.
+    Delivered,
 }
 
-/// The data that a damaged member has lost (handshake purpose `Repair`). Since protocol version 10.
-#[tarpc::service]
-pub trait Repairs {
-    /// Serves one request. A member has one request in flight at a time.
-    async fn repair(request: RepairRequest) -> RepairResponse;
+/// The handler that passes requests to a [`Peer`].
+#[derive(Clone, Debug)]
+pub struct ServePeer<P>(P);
+
+impl<P: Peer> Serve for ServePeer<P> {
+    type Req = PeerRequest;
+    type Resp = PeerResponse;
+
+    async fn serve(
+        self,
+        context: Context,
+        request: PeerRequest,
+    ) -> Result<PeerResponse, ServerError> {
+        let PeerRequest::Deliver { batch, .. } = request;
+        self.0.deliver(context, batch).await;
+        Ok(PeerResponse::Delivered)
+    }
+}
+
+/// The client of a [`Peer`], for one connection. A [`Link`](crate::Link) also reconnects, and never waits.
+#[derive(Clone, Debug)]
+pub struct PeerClient(pub(crate) Channel<PeerRequest, PeerResponse>);
+
+impl PeerClient {
+    /// Sends a batch, and waits until it has arrived.
+    ///
+    /// # Errors
+    /// The connection has broken, or the deadline has passed.
+    pub async fn deliver(&self, context: Context, batch: Vec<Envelope>) -> Result<(), RpcError> {
+        self.0.call(context, PeerRequest::Deliver { batch, is_probe: true }).await.map(drop)
+    }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use kv_net::Port;
 use kv_types::{
-    IncarnationId, Versions,
+    IncarnationId, Versions, first_release,
     takeover::{HistoryEnd, SUPERSEDED},
 };
 
@@ -211,16 +211,6 @@ pub struct Program {
     pub versions: Versions,
 }
 
-impl Program {
-    /// Returns the oldest release that is guaranteed to interoperate. From 2.0 on, a major version's releases all do.
-    fn oldest_compatible(&self) -> String {
-        match self.release.split('.').next().map(str::parse::<u32>) {
-            Some(Ok(major @ 2..)) => format!("{major}.0"),
-            Some(_) | None => self.release.clone(),
-        }
-    }
-}
-
 /// The error for two programs that have no protocol version in common.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub struct NoCommonVersion {
@@ -248,9 +238,9 @@ impl NoCommonVersion {
     #[must_use]
     pub fn remedy(&self, name: &str) -> String {
         if self.ours.versions.highest < self.theirs.versions.lowest {
-            format!("install {name} {} or newer", self.theirs.oldest_compatible())
+            format!("install {name} {} or newer", self.theirs.release)
         } else {
-            format!("install release {} or newer there", self.ours.oldest_compatible())
+            format!("install release {} or newer there", first_release(self.ours.versions.lowest))
         }
     }
 }

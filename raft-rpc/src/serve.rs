@@ -9,9 +9,9 @@
 //! 3. Requests in flight are bounded. An excess request gets the response from `overloaded`, or fails if
 //!    that returns none.
 //! 4. While the client does not read its responses, no more requests are read.
-//! 5. A response that does not fit a frame, or that the client does not support, fails that request,
+//! 5. A response that does not fit a frame fails that request,
 //!    not the connection.
-//! 6. Responses that are not urgent may be delayed ([`AnswerDelay`]), so that several share a packet:
+//! 6. Responses that are not urgent may be delayed, so that several share a packet:
 //!    the response to `deliver` only means "queued". Those to probes are not, so that
 //!    the client can reopen its window and measure the round-trip time.
 //! 7. A partly received request has a timeout that depends on its length, so that a stalled client
@@ -36,26 +36,10 @@ use futures::{
     future::{AbortHandle, abortable},
     stream::FuturesUnordered,
 };
-use kv_types::{Since, legacy};
 use serde::{Serialize, de::DeserializeOwned};
 use tarpc::{ClientMessage, RequestName, Response as RpcResponse, ServerError, server::Serve};
 
 use crate::{FrameError, ServerTransport};
-
-/// The limits on delaying responses. The client's window must be larger than `count`, and its
-/// timeout longer than `time`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct AnswerDelay {
-    /// The number of buffered responses that triggers a flush.
-    pub count: usize,
-    /// The maximum delay of the oldest buffered response.
-    pub time: Duration,
-}
-
-/// The delay for `deliver`: well within the window and the timeout of any release's links. Without it, every
-/// batch of messages would cost a response packet and a wake-up, which is most of an idle node's work.
-pub const DELIVER_ANSWER_DELAY: AnswerDelay =
-    AnswerDelay { count: 12, time: Duration::from_millis(400) };
 
 /// Requests that wait without a handler. The implementation bounds their number.
 pub(crate) trait Parked<Req, Resp> {
@@ -102,47 +86,26 @@ pub async fn serve<Req, Resp, S>(
 ) -> Result<(), FrameError>
 where
     Req: DeserializeOwned + RequestName,
-    Resp: Serialize + Since,
+    Resp: Serialize,
     S: Serve<Req = Req, Resp = Resp> + Clone,
 {
-    serve_with_delay(transport, handler, in_flight_max, overloaded, None, stop).await
-}
-
-/// Serves a connection like [`serve`], delaying responses according to `delay`.
-///
-/// # Errors
-/// Returns the error that broke the connection.
-pub async fn serve_with_delay<Req, Resp, S>(
-    transport: ServerTransport<Req, Resp>,
-    handler: S,
-    in_flight_max: usize,
-    overloaded: impl Fn(&Req) -> Option<Resp>,
-    delay: Option<AnswerDelay>,
-    stop: impl Future<Output = ()>,
-) -> Result<(), FrameError>
-where
-    Req: DeserializeOwned + RequestName,
-    Resp: Serialize + Since,
-    S: Serve<Req = Req, Resp = Resp> + Clone,
-{
-    let is_probe = |id, _request: &Req| legacy::is_probe(id);
-    serve_probed(transport, (handler, NoParking), in_flight_max, overloaded, delay, is_probe, stop)
+    serve_probed(transport, (handler, NoParking), in_flight_max, overloaded, None, |_| false, stop)
         .await
 }
 
-/// Like [`serve_with_delay`]. `is_probe` tells from a request and its id whether its response flushes all that are delayed.
+/// Like [`serve`], but buffers responses for up to `delay`, or until that to a request which `is_probe`.
 pub(crate) async fn serve_probed<Req, Resp, S>(
     transport: ServerTransport<Req, Resp>,
     (handler, mut parked): (S, impl Parked<Req, Resp>),
     in_flight_max: usize,
     overloaded: impl Fn(&Req) -> Option<Resp>,
-    delay: Option<AnswerDelay>,
-    is_probe: impl Fn(u64, &Req) -> bool,
+    delay: Option<Duration>,
+    is_probe: impl Fn(&Req) -> bool,
     stop: impl Future<Output = ()>,
 ) -> Result<(), FrameError>
 where
     Req: DeserializeOwned + RequestName,
-    Resp: Serialize + Since,
+    Resp: Serialize,
     S: Serve<Req = Req, Resp = Resp> + Clone,
 {
     let mut transport = pin!(transport);
@@ -193,7 +156,7 @@ where
                             send(transport.as_mut(), response)?;
                             unflushed.count += 1;
                         } else {
-                            let was_probe = is_probe(request.id, &message);
+                            let was_probe = is_probe(&message);
                             let (answer, canceller) = abortable(handler.clone().serve(request.context, message));
                             cancellers.insert(request.id, canceller);
                             running.push(kv_runtime::scheduled(async move {
@@ -279,13 +242,13 @@ impl Unfinished {
 struct Unflushed {
     count: usize,
     has_probe: bool,
-    delay: Option<AnswerDelay>,
+    delay: Option<Duration>,
     /// Started by the first buffered response.
     timer: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 
 impl Unflushed {
-    const fn new(delay: Option<AnswerDelay>) -> Self {
+    const fn new(delay: Option<Duration>) -> Self {
         Self { count: 0, has_probe: false, delay, timer: None }
     }
 
@@ -293,9 +256,8 @@ impl Unflushed {
     fn is_due(&mut self, stopping: bool, cx: &mut Context<'_>) -> bool {
         match self.delay {
             _ if self.count == 0 => false,
-            Some(delay) if !stopping && !self.has_probe && self.count < delay.count => {
-                let timer =
-                    self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(delay.time)));
+            Some(delay) if !stopping && !self.has_probe => {
+                let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(delay)));
                 timer.as_mut().poll(cx).is_ready()
             }
             Some(_) | None => true,
@@ -314,19 +276,18 @@ fn send<Req, Resp>(
 ) -> Result<(), FrameError>
 where
     Req: DeserializeOwned,
-    Resp: Serialize + Since,
+    Resp: Serialize,
 {
     let request_id = response.request_id;
     match transport.as_mut().start_send(response) {
-        Err(
-            error @ (FrameError::DoesNotFit { .. }
-            | FrameError::TooNew { .. }
-            | FrameError::Malformed { .. }),
-        ) => {
+        Err(error @ (FrameError::DoesNotFit { .. } | FrameError::Malformed { .. })) => {
             tracing::warn!(request_id, %error, "an answer could not be encoded");
             let error = ServerError::new(io::ErrorKind::InvalidData, error.to_string());
             transport.as_mut().start_send(RpcResponse { request_id, message: Err(error) })
         }
-        result @ (Ok(()) | Err(FrameError::Io(_) | FrameError::TooLong { .. })) => result,
+        result @ (Ok(())
+        | Err(
+            FrameError::Io(_) | FrameError::TooLong { .. } | FrameError::TooNew { .. },
+        )) => result,
     }
 }

@@ -10,14 +10,14 @@ use futures::future::BoxFuture;
 use kv_net::{Connector, Io, first_success};
 use kv_types::{CLIENT_FRAME_BYTES, OLDEST_VERSION};
 use raft_core::NodeId;
+use tarpc::{client::RpcError, context::Context};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    ClusterId, ForwardClient, FrameError, HandshakeError, Hello, KvClient, NoCommonVersion,
+    ClusterId, FrameError, HandshakeError, Hello, LeaderClient, NativeClient, NoCommonVersion,
     PeerClient, Purpose, Refusal, RepairsClient, SnapshotsClient, client_transport,
-    codec::pacing::{PACING_SINCE, Paced, SendBacklog},
-    extension::Capabilities,
-    handshake,
+    codec::pacing::{Paced, SendBacklog},
+    context_for, handshake,
 };
 
 /// The age at which a dialled connection ends.
@@ -155,11 +155,11 @@ pub async fn connect_client(
     address: &str,
     cluster: Option<ClusterId>,
     options: &ConnectOptions,
-) -> Result<Connection<KvClient>, ConnectError> {
+) -> Result<Connection<NativeClient>, ConnectError> {
     let ours = Hello::of_client(cluster);
     let (io, server, version) = connect(connector, address, &ours, None, options).await?;
     let new =
-        KvClient::new(config(options), client_transport(io, version, options.max_frame_bytes));
+        NativeClient::new(config(options), client_transport(io, version, options.max_frame_bytes));
     Ok(Connection { client: new.client, server, version, dispatch: until_old(new.dispatch) })
 }
 
@@ -177,26 +177,36 @@ pub async fn connect_raft(
     let ours = Hello { purpose: Purpose::Raft, ..ours.clone() };
     let (io, server, version) = connect(connector, address, &ours, Some(expected), options).await?;
     let new =
-        PeerClient::new(config(options), client_transport(io, version, options.max_frame_bytes));
-    Ok(Connection { client: new.client, server, version, dispatch: until_old(new.dispatch) })
+        tarpc::client::new(config(options), client_transport(io, version, options.max_frame_bytes));
+    Ok(Connection {
+        client: PeerClient(new.client),
+        server,
+        version,
+        dispatch: until_old(new.dispatch),
+    })
 }
 
-/// Connects to the peer port of node `expected` at `address` to forward client writes.
+/// Connects to the peer port of node `expected` at `address` to forward requests. Also returns what the connection has yet to send.
 ///
 /// # Errors
 /// Fails if the connection or the handshake fails.
-pub async fn connect_forward(
+pub async fn connect_leader(
     connector: &dyn Connector,
     address: &str,
     ours: &Hello,
     expected: NodeId,
     options: &ConnectOptions,
-) -> Result<Connection<ForwardClient>, ConnectError> {
+) -> Result<(Connection<LeaderClient>, SendBacklog), ConnectError> {
     let ours = Hello { purpose: Purpose::Forward, ..ours.clone() };
-    let (io, server, version) = connect(connector, address, &ours, Some(expected), options).await?;
+    let backlog = SendBacklog::default();
+    let (io, server, version) =
+        connect_paced(connector, address, &ours, Some(expected), options, Some(&backlog)).await?;
     let new =
-        ForwardClient::new(config(options), client_transport(io, version, options.max_frame_bytes));
-    Ok(Connection { client: new.client, server, version, dispatch: until_old(new.dispatch) })
+        LeaderClient::new(config(options), client_transport(io, version, options.max_frame_bytes));
+    Ok((
+        Connection { client: new.client, server, version, dispatch: until_old(new.dispatch) },
+        backlog,
+    ))
 }
 
 /// Connects to the peer port of node `expected` at `address` to fetch a snapshot.
@@ -219,7 +229,7 @@ pub async fn connect_snapshots(
     Ok(Connection { client: new.client, server, version, dispatch: until_old(new.dispatch) })
 }
 
-/// Connects to the peer port of node `expected` at `address` to fetch lost data. The node must support version 10.
+/// Connects to the peer port of node `expected` at `address` to fetch lost data.
 ///
 /// # Errors
 /// Fails if the connection or the handshake fails.
@@ -237,11 +247,26 @@ pub async fn connect_repairs(
     Ok(Connection { client: new.client, server, version, dispatch: until_old(new.dispatch) })
 }
 
+/// Makes a call that fails after `timeout`.
+///
+/// tarpc measures a deadline on the real clock, so a simulation needs a timer of its own to be repeatable.
+///
+/// # Errors
+/// The call has failed.
+pub async fn call_within<T, F: Future<Output = Result<T, RpcError>>>(
+    timeout: Duration,
+    call: impl FnOnce(Context) -> F,
+) -> Result<T, RpcError> {
+    if kv_runtime::is_simulated() {
+        let call = Box::pin(tokio::time::timeout(timeout, call(context_for(Duration::MAX))));
+        return call.await.unwrap_or(Err(RpcError::DeadlineExceeded));
+    }
+    call(context_for(timeout)).await
+}
+
 /// Ends a connection before its age overflows tarpc's queue of deadlines. That advances only when a call times out, and panics
 /// after 795 days without one.
-pub(crate) fn until_old(
-    dispatch: impl Future<Output = Ended> + Send + 'static,
-) -> BoxFuture<'static, Ended> {
+fn until_old(dispatch: impl Future<Output = Ended> + Send + 'static) -> BoxFuture<'static, Ended> {
     let old = sleep(AGE_MAX);
     Box::pin(async {
         kv_runtime::select! {
@@ -252,7 +277,7 @@ pub(crate) fn until_old(
     })
 }
 
-pub(crate) fn config(options: &ConnectOptions) -> tarpc::client::Config {
+fn config(options: &ConnectOptions) -> tarpc::client::Config {
     let mut config = tarpc::client::Config::default();
     config.max_in_flight_requests = options.in_flight_max;
     config.pending_request_buffer = options.waiting_max;
@@ -269,8 +294,8 @@ async fn connect(
     connect_paced(connector, address, ours, expected, options, None).await
 }
 
-/// Like [`connect_unpaced`], but paces a connection between nodes if its version allows.
-pub(crate) async fn connect_paced(
+/// Like [`connect_unpaced`], but paces a connection between nodes.
+async fn connect_paced(
     connector: &dyn Connector,
     address: &str,
     ours: &Hello,
@@ -278,12 +303,10 @@ pub(crate) async fn connect_paced(
     options: &ConnectOptions,
     backlog: Option<&SendBacklog>,
 ) -> Result<(Io, Hello, u16), ConnectError> {
-    let Established { mut io, server, version, .. } =
+    let Established { mut io, server, version } =
         connect_unpaced(connector, address, ours, expected, options).await?;
-    if ours.purpose != Purpose::Client && version >= PACING_SINCE {
-        io = Box::new(
-            Paced::dialler(io, version, options.max_frame_bytes).report_to(backlog.cloned()),
-        );
+    if ours.purpose != Purpose::Client {
+        io = Box::new(Paced::dialler(io, options.max_frame_bytes).report_to(backlog.cloned()));
     }
     Ok((io, server, version))
 }
@@ -293,7 +316,6 @@ pub(crate) struct Established {
     pub(crate) io: Io,
     pub(crate) server: Hello,
     pub(crate) version: u16,
-    pub(crate) capabilities: Capabilities,
 }
 
 /// Connects to the first IP address of `address` that completes the handshake.
@@ -325,10 +347,9 @@ async fn connect_one(
     let mut io =
         within(options.connect_timeout, address, connector.connect_to(address, expected)).await?;
     let failed = |source| ConnectError::Handshake { address: address.to_owned(), source };
-    let (server, version, capabilities) =
-        handshake::dial_in_full(&mut io, ours).await.map_err(failed)?;
+    let (server, version) = handshake::dial(&mut io, ours).await.map_err(failed)?;
     server.check_answer(ours, expected).map_err(|refusal| failed(refusal.into()))?;
-    Ok(Established { io, server, version, capabilities })
+    Ok(Established { io, server, version })
 }
 
 async fn within<T>(

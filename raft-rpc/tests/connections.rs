@@ -11,7 +11,8 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use futures::future::BoxFuture;
+use futures::{FutureExt as _, future::BoxFuture};
+use kv_types::*;
 use raft_core::{Envelope, LogIndex, Message, NodeId, Term, Ticket};
 use raft_rpc::*;
 use tarpc::context::Context;
@@ -20,6 +21,8 @@ use tokio::{
     sync::{Semaphore, mpsc, watch},
 };
 use tokio_util::codec::Decoder as _;
+
+use crate::stub::Executes;
 
 const LIMIT: usize = 64 * 1024;
 const CLUSTER: ClusterId = ClusterId(0xc1);
@@ -149,8 +152,8 @@ fn length_prefix_allocates_no_memory() {
     buffer.extend_from_slice(&32_000_000_u32.to_le_bytes());
     buffer.extend_from_slice(&[1; 20]);
     let before = buffer.capacity();
-    let decoded = ServerCodec::<KvRequest, KvResponse>::new(NEWEST_VERSION, CLIENT_FRAME_BYTES)
-        .decode(&mut buffer);
+    let decoded =
+        ServerCodec::<NativeRequest, NativeResponse>::new(CLIENT_FRAME_BYTES).decode(&mut buffer);
     assert_matches!(decoded, Ok(None), "the frame is not complete: {decoded:?}");
     assert_eq!(buffer.capacity(), before, "memory was allocated before the bytes arrived");
 }
@@ -164,12 +167,10 @@ struct Gated {
     response_bytes: usize,
 }
 
-impl Kv for Gated {
-    async fn execute(
-        self,
-        _: Context,
-        batch: Vec<TimedRequest>,
-    ) -> Vec<Result<Response, WireError>> {
+type Responses = BoxFuture<'static, Vec<Outcome<Response>>>;
+
+impl Gated {
+    async fn execute(self, batch: Vec<TimedRequest>) -> Vec<Result<Response, Fault>> {
         self.started.fetch_add(1, Ordering::Relaxed);
         self.order.try_send(batch[0].timeout_ms).expect("the channel is large enough");
         self.gate.acquire().await.expect("never closed").forget();
@@ -185,22 +186,8 @@ impl Kv for Gated {
         vec![Ok(Response::Value { revision: 1, found: Some(item) })]
     }
 
-    async fn status(self, _: Context) -> NodeStatus {
-        unreachable!("not called here")
-    }
-
-    async fn ping(self, _: Context) {}
-
-    async fn describe(self, _: Context) -> Growing<NodeDescription> {
-        unreachable!("not called here")
-    }
-
-    async fn login(self, _: Context, _: Growing<Login>) -> Result<Growing<LoggedIn>, WireError> {
-        unreachable!("not called here")
-    }
-
-    async fn metrics(self, _: Context, _: bool) -> Result<String, WireError> {
-        unreachable!("not called here")
+    fn serve(self) -> ServeNative<Executes<impl FnOnce(Vec<TimedRequest>) -> Responses + Clone>> {
+        Executes(move |batch| self.execute(batch).boxed()).serve()
     }
 }
 
@@ -213,24 +200,16 @@ fn timed(number: u32) -> Vec<TimedRequest> {
     vec![TimedRequest { timeout_ms: number, request: Request::Get(get) }]
 }
 
-fn overloaded(request: &KvRequest) -> Option<KvResponse> {
-    match request {
-        KvRequest::Execute { batch } => Some(KvResponse::Execute(
-            batch
-                .iter()
-                .map(|_| Err(WireError::Overloaded { node: 1, retry_after_ms: 5 }))
-                .collect(),
-        )),
-        KvRequest::Status {}
-        | KvRequest::Ping {}
-        | KvRequest::Describe {}
-        | KvRequest::Login { .. }
-        | KvRequest::Metrics { .. } => None,
-    }
+fn overloaded(request: &NativeRequest) -> Option<NativeResponse> {
+    let NativeRequest::Execute { batch } = request else { return None };
+    Some(NativeResponse::Execute(vec![
+        Err(Fault::Overloaded { node: 1, retry_after_ms: 5 });
+        batch.len()
+    ]))
 }
 
 struct Fixture {
-    client: KvClient,
+    client: NativeClient,
     gate: Arc<Semaphore>,
     started: Arc<AtomicUsize>,
     order: mpsc::Receiver<u32>,
@@ -239,10 +218,7 @@ struct Fixture {
 }
 
 fn start(in_flight_max: usize, response_bytes: usize) -> Fixture {
-    start_with(NEWEST_VERSION, in_flight_max, response_bytes)
-}
-
-fn start_with(version: u16, in_flight_max: usize, response_bytes: usize) -> Fixture {
+    let version = NEWEST_VERSION;
     let (a, b) = pair();
     let (order_sender, order) = mpsc::channel(64);
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
@@ -259,7 +235,7 @@ fn start_with(version: u16, in_flight_max: usize, response_bytes: usize) -> Fixt
             .await
     });
     let client =
-        KvClient::new(tarpc::client::Config::default(), client_transport(a, version, LIMIT))
+        NativeClient::new(tarpc::client::Config::default(), client_transport(a, version, LIMIT))
             .spawn();
     Fixture { client, gate, started, order, served, stop }
 }
@@ -286,7 +262,7 @@ async fn handlers_start_in_order_and_overload_is_rejected() {
     let refused = responses
         .iter()
         .filter(|answer| {
-            matches!(answer.as_deref(), Ok([Err(WireError::Overloaded { retry_after_ms: 5, .. })]))
+            matches!(answer.as_deref(), Ok([Err(Fault::Overloaded { retry_after_ms: 5, .. })]))
         })
         .count();
     assert_eq!(refused, 2, "four wait, two are refused: {responses:?}");
@@ -367,32 +343,27 @@ async fn invalid_frames_close_the_connection() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn delayed_responses_flush_on_count_or_timeout() {
+async fn delayed_responses_flush_on_probe_or_timeout() {
     let (mut a, b) = pair();
     let (sink, _delivered) = mpsc::channel(64);
-    let delay = Some(AnswerDelay { count: 3, time: Duration::from_millis(25) });
-    let overloaded = |_: &PeerRequest| None;
-    let served = kv_runtime::spawn(async move {
-        let transport = server_transport(b, NEWEST_VERSION, LIMIT);
-        let never = std::future::pending();
-        drop(
-            serve_with_delay(transport, Recorder(sink).serve(), 64, overloaded, delay, never).await,
-        );
-    });
-    // An empty batch: kind, id, time left, variant 0, no messages.
-    let request = [15, 0, 0, 0, 1, 9, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0];
+    let accepted = AcceptedPeer { io: b, max_frame_bytes: LIMIT, on_congestion: || {} };
+    let served = kv_runtime::spawn(serve_peer(accepted, Recorder(sink), std::future::pending()));
+    // An empty batch: kind, id, time left, variant 0, no messages, and whether it is a probe.
+    let request = |is_probe: bool| {
+        [16, 0, 0, 0, 1, 9, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, is_probe.into()]
+    };
     const RESPONSE_BYTES: usize = 4 + 9 + 1;
     let started = tokio::time::Instant::now();
     let mut responses = [0; 3 * RESPONSE_BYTES];
-    for _ in 0..3 {
-        a.write_all(&request).await.expect("the buffer has capacity");
+    for is_probe in [false, false, true] {
+        a.write_all(&request(is_probe)).await.expect("the buffer has capacity");
     }
     a.read_exact(&mut responses).await.expect("answered");
-    assert_eq!(started.elapsed(), Duration::ZERO, "the third response flushes the others");
-    a.write_all(&request).await.expect("the buffer has capacity");
+    assert_eq!(started.elapsed(), Duration::ZERO, "the response to the probe flushes the others");
+    a.write_all(&request(false)).await.expect("the buffer has capacity");
     a.read_exact(&mut responses[..RESPONSE_BYTES]).await.expect("answered");
     let waited = started.elapsed().as_millis();
-    assert!((25..=27).contains(&waited), "held back for {waited} ms");
+    assert!((400..=402).contains(&waited), "held back for {waited} ms");
     served.abort();
 }
 
@@ -470,7 +441,7 @@ async fn accept_as(
     handshake::answer(&mut io, &Hello { purpose: received.purpose, ..ours }).await.expect("sent");
     kv_runtime::spawn(async move {
         let transport = server_transport(io, version, LIMIT);
-        let overloaded = |_: &PeerRequest| Some(PeerResponse::Deliver(()));
+        let overloaded = |_: &PeerRequest| Some(PeerResponse::Delivered);
         drop(
             serve(transport, Recorder(sink).serve(), 64, overloaded, std::future::pending()).await,
         );

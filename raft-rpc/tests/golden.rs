@@ -1,125 +1,61 @@
-//! Golden tests of the wire format. `golden/v6.txt` holds the messages of protocol version 6, and each later file those
-//! that its version introduced. Any difference breaks compatibility with released programs.
-//!
-//! The protocol grows by appending an enum variant, a service method, or a field to a struct wrapped in `Growing`; see
-//! `PROTOCOL.md`. These files are never rewritten. `nodes.rs` covers version 11.
-//!
-//! `v6.txt` holds each `Hello` as release 0.1.0 sent it, and a separate test checks that the current encoding starts
-//! with the same bytes. `v7.txt` holds it with its extension.
+//! Golden tests of whole frames. `golden/frames.txt` holds them as release 0.7.0 reads and writes them, so any difference breaks
+//! the rolling upgrade. Only a struct that is wrapped in `Growing` may gain fields; see `PROTOCOL.md`.
 
-use std::{fmt::Write as _, path::Path};
+use std::{collections::BTreeMap, fmt::Write as _};
 
-use crate::messages::{Sample, Side, hellos, node_hello, refusals, rewrite, samples};
-use raft_rpc::{
-    HELLO_BYTES_MAX, HandshakeError, Hello, Io, NEWEST_VERSION, OLDEST_VERSION, Refused, handshake,
-};
+use raft_rpc::{HELLO_BYTES_MAX, HandshakeError, Hello, Io, Refused, Versions, handshake};
 use tokio::io::AsyncWriteExt as _;
 
-/// The samples that have gained fields since they were introduced. Earlier files keep the released encodings, the newest
-/// file has the current one, and separate tests check that the released ones are still read, and are a prefix of it.
-const GROWN: [&str; 2] = [DESCRIPTION, "kv answer, inspected, report"];
-const DESCRIPTION: &str = "kv answer, description";
+use crate::messages::{Sample, Side, hellos, node_hello, refusals, rewrite, samples};
+
+/// Returns the name and the encoding of each sample in a golden file.
+fn parse(file: &str) -> BTreeMap<&str, &str> {
+    let lines = Vec::from_iter(file.lines().map(str::trim));
+    lines.as_chunks().0.iter().map(|[name, hex]| (*name, *hex)).collect()
+}
 
 #[test]
 fn messages_match_golden_bytes() {
-    let samples = samples();
-    for version in OLDEST_VERSION..=NEWEST_VERSION {
-        let path = format!("tests/golden/v{version}.txt");
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
-        let mut found = String::new();
-        let written = |sample: &&Sample| {
-            let since = if GROWN.contains(&&*sample.name) { NEWEST_VERSION } else { sample.since };
-            since == version
-        };
-        for sample in samples.iter().filter(written) {
-            writeln!(found, "{}\n  {}", sample.name, hex(&sample.bytes)).expect("a string grows");
-        }
-        let mut expected = std::fs::read_to_string(&path).expect("the golden file is there");
-        for name in GROWN.iter().filter(|_| version < NEWEST_VERSION) {
-            if let Some((before, after)) = expected.split_once(&format!("{name}\n")) {
-                let (_bytes, after) = after.split_once('\n').expect("its bytes");
-                expected = format!("{before}{after}");
-            }
-        }
-        for (found, expected) in found.lines().zip(expected.lines()) {
-            assert_eq!(found, expected, "the wire format of version {version} changed");
-        }
-        let lines = (found.lines().count(), expected.lines().count());
-        assert_eq!(lines.0, lines.1, "messages of version {version} were added or removed");
+    let mut golden = parse(include_str!("golden/frames.txt"));
+    for Sample { name, bytes, .. } in samples() {
+        assert_eq!(Some(&*hex(&bytes)), golden.remove(&*name), "{name}");
     }
+    assert!(golden.is_empty(), "no sample for {:?}", golden.keys());
 }
 
-/// Returns the encoding of a sample in the golden file of `version`, in hex.
-fn released(name: &str, version: u16) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/v{version}.txt"));
-    let golden = std::fs::read_to_string(path).expect("the golden file is there");
-    let (_, after) = golden.split_once(&format!("{name}\n")).expect("it has the sample");
-    after.lines().next().expect("its bytes").trim().to_owned()
-}
-
+/// The samples that have gained fields, in an earlier encoding.
 #[test]
-fn description_extends_the_released_encodings() {
-    let today = samples().into_iter().find(|sample| sample.name == DESCRIPTION).expect("a sample");
-    let today = hex(&today.bytes);
-    // The fields follow the frame length, kind, id, message variant and struct length.
-    const BEFORE: usize = 2 * (4 + 1 + 8 + 1 + 1);
-    // Today's length takes a second byte.
-    let today = &today[BEFORE + 2..];
-    for version in [7, 9] {
-        let released = released(DESCRIPTION, version);
-        assert!(today.starts_with(&released[BEFORE..]), "version {version}");
-    }
-}
-
-#[test]
-fn grown_messages_of_0_4_0_are_decoded() {
-    for name in GROWN {
-        let released = released(name, 9);
-        let byte = |at| u8::from_str_radix(&released[at..at + 2], 16).expect("hex");
-        let bytes: Vec<u8> = (0..released.len()).step_by(2).map(byte).collect();
-        let again = rewrite(Side::KvResponse, &bytes, 9).expect(name).expect("a whole frame");
+fn shorter_descriptions_are_decoded() {
+    for (name, shorter) in parse(include_str!("golden/shorter.txt")) {
+        let byte = |at| u8::from_str_radix(&shorter[at..at + 2], 16).expect("hex");
+        let bytes: Vec<u8> = (0..shorter.len()).step_by(2).map(byte).collect();
+        let again = rewrite(Side::NativeResponse, &bytes).expect(name).expect("a whole frame");
         // Both end with the time of the last backup, or with the fields that follow the description.
-        let last_field = &released[released.len() - 6..];
+        let last_field = &shorter[shorter.len() - 6..];
         assert!(again.len() >= bytes.len() && hex(&again).contains(last_field), "{name}");
     }
 }
 
 #[test]
-fn newer_messages_are_rejected_or_translated() {
-    let translated: [(&str, &[u8]); 3] = [
-        ("kv answer, unsupported", b"node 1 is too old: install release 0.2.0 or newer on it"),
-        ("kv answer, denied", b"ci may not write b: it may write a"),
-        ("kv answer, login refused", b"the password is wrong"),
-    ];
-    for sample in samples().iter().filter(|sample| sample.side != Side::Hello) {
-        let written = rewritten(sample, OLDEST_VERSION);
-        if sample.since == OLDEST_VERSION {
-            assert_eq!(written.as_deref(), Ok(&*hex(&sample.bytes)), "{}", sample.name);
-        } else if let Some((_, text)) = translated.iter().find(|(name, _)| sample.name == *name) {
-            assert!(written.is_ok_and(|bytes| bytes.contains(&hex(text))), "{}", sample.name);
-        } else {
-            let since = sample.since;
-            let reason = format!("this needs protocol version {since}, the connection speaks 6");
-            assert_eq!(written, Err(reason), "{}", sample.name);
-        }
-    }
+fn description_extends_its_shorter_encoding() {
+    const NAME: &str = "kv answer, description";
+    // The fields follow the frame length, kind, id, message variant and struct length.
+    const BEFORE: usize = 2 * (4 + 1 + 8 + 1 + 1);
+    let today = hex(&samples().into_iter().find(|it| it.name == NAME).expect("a sample").bytes);
+    let shorter = parse(include_str!("golden/shorter.txt"))[NAME];
+    // Today's length takes a second byte.
+    assert!(today[BEFORE + 2..].starts_with(&shorter[BEFORE..]));
 }
 
 #[test]
 fn every_message_survives_a_round_trip() {
     for sample in samples() {
-        let again = rewritten(&sample, NEWEST_VERSION);
-        assert_eq!(again, Ok(hex(&sample.bytes)), "{}", sample.name);
+        let mut again = rewrite(sample.side, &sample.bytes).expect(&sample.name).expect("whole");
+        if again.get(4) == Some(&1) {
+            again[13..17].copy_from_slice(&5_000_u32.to_le_bytes());
+        }
+        assert_eq!(hex(&again), hex(&sample.bytes), "{}", sample.name);
     }
-}
-
-/// Decodes and re-encodes a sample, and returns the result in hex.
-fn rewritten(sample: &Sample, version: u16) -> Result<String, String> {
-    let mut again = rewrite(sample.side, &sample.bytes, version)?.ok_or("incomplete")?;
-    if again.get(4) == Some(&1) {
-        again[13..17].copy_from_slice(&5_000_u32.to_le_bytes());
-    }
-    Ok(hex(&again))
 }
 
 #[test]
@@ -150,7 +86,9 @@ fn refusals_round_trip() {
     for refusal in refusals() {
         for advice in [None, Some("do this".to_owned())] {
             let refused = Refused { refusal, advice };
-            let response = node_hello().refusing(refused.clone()).encode();
+            let response = Hello { versions: Versions::OURS, ..node_hello() }
+                .refusing(refused.clone())
+                .encode();
             let (mut a, b) = tokio::io::duplex(4096);
             let mut b: Io = Box::new(b);
             let found = runtime.block_on(async {

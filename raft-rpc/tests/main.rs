@@ -6,4 +6,5 @@ mod messages;
 mod mutation;
 mod nodes;
 mod slow_links;
+mod stub;
 mod versions;

@@ -23,11 +23,10 @@ fn damaged_frames_never_panic() {
         for sample in &samples {
             for _ in 0..MUTANTS_PER_SAMPLE {
                 let bytes = random.mutant(sample);
-                let outcome =
-                    std::panic::catch_unwind(|| rewrite(sample.side, &bytes, sample.since))
-                        .unwrap_or_else(|_| {
-                            panic!("seed {seed}: {} panics on {bytes:02x?}", sample.name)
-                        });
+                let outcome = std::panic::catch_unwind(|| rewrite(sample.side, &bytes))
+                    .unwrap_or_else(|_| {
+                        panic!("seed {seed}: {} panics on {bytes:02x?}", sample.name)
+                    });
                 match outcome {
                     Ok(Some(again)) => {
                         read += 1;

@@ -1,42 +1,25 @@
-//! Protocol versions 11 to 13: their wire format, and the same calls to a node of an earlier release.
+//! Golden tests of the outcomes, and of the calls of operators and leaders, without their frames.
 
 #![cfg(test)]
 
-use std::{fmt::Write as _, future::pending, time::Duration};
+use std::fmt::Write as _;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use kv_types::{
-    ChangeRefusal, ClientReport, Event, Exceeded, Fault, Limit, LimitChange, LimitUse,
-    LoginRefusal, ManageRequest, ManageResponse, NodeQuery, NodeReply, Outcome, Overload, Resource,
-    Subject, Success, Survey, Withheld, WriteKind,
     takeover::{
         DataReport, MemberReport, SupersededRead, TakeoverPlan, TakeoverRequest, TakeoverResponse,
     },
     ttl::{CreatedLeases, Ttls},
-};
-use raft_core::{
-    Envelope, LogIndex, Term, Ticket,
-    peer::{Message, Packet},
-};
-use raft_rpc::{
-    clients::{NativeRequest, NativeResponse},
-    nodes::*,
     *,
 };
-use tarpc::context::Context;
-use tokio::sync::mpsc;
+use raft_core::{Envelope, LogIndex, Message, NodeId, Term, Ticket};
+use raft_rpc::*;
 
 fn node(id: u64) -> NodeId {
     NodeId::new(id).unwrap()
 }
 
-fn hello(id: u64, highest: u16, purpose: Purpose) -> Hello {
-    let hello = Hello::of_node(node(id), ClusterId(7), 0, StorageId(id.into()), purpose);
-    Hello { versions: Versions { lowest: OLDEST_VERSION, highest }, ..hello }
-}
-
-/// Returns one of each outcome that the released types have no variant for.
+/// Returns one of each outcome that `messages` has no sample of.
 fn outcomes() -> Vec<Outcome> {
     let (node, revision, retry_after_ms) = (2, 7, 0);
     let kind = WriteKind::Transacted { wrote: true };
@@ -58,8 +41,8 @@ fn outcomes() -> Vec<Outcome> {
     ]
 }
 
-/// Returns one of each message that the released type has no variant for.
-fn packets() -> Vec<Packet> {
+/// Returns one of each message that `messages` has no sample of.
+fn envelopes() -> Vec<Envelope> {
     let (index, id) = (LogIndex(5), Ticket(6));
     let messages = [
         Message::Durable { index, read: Some(id) },
@@ -68,7 +51,7 @@ fn packets() -> Vec<Packet> {
         Message::LogEnd { id },
         Message::LogEndReply { id, index },
     ];
-    messages.map(|msg| Packet { from: node(1), to: node(2), term: Term(3), msg }).into()
+    messages.map(|msg| Envelope { from: node(1), to: node(2), term: Term(3), msg }).into()
 }
 
 /// Returns a limit on each resource.
@@ -128,13 +111,13 @@ fn add(file: &mut String, message: impl serde::Serialize + std::fmt::Debug) {
     writeln!(file, "{message:?}\n  {hex}").unwrap();
 }
 
-#[test]
-fn messages_match_golden_bytes() {
+/// Returns the consensus messages, the forwarded requests and those of operators.
+fn basic_messages() -> String {
     let mut found = String::new();
-    for packet in packets() {
-        add(&mut found, ReplicationRequest::Deliver { batch: vec![packet], is_probe: true });
+    for envelope in envelopes() {
+        add(&mut found, PeerRequest::Deliver { batch: vec![envelope], is_probe: true });
     }
-    add(&mut found, ReplicationResponse::Deliver(()));
+    add(&mut found, PeerResponse::Delivered);
     add(&mut found, LeaderRequest::Write { batch: vec![write(1)], timeout_ms: 9 });
     add(&mut found, LeaderRequest::Administer { request: AdminRequest::Leases, timeout_ms: 9 });
     add(&mut found, LeaderResponse::Administer(Err(Fault::NoLeader { node: 2 })));
@@ -157,7 +140,7 @@ fn messages_match_golden_bytes() {
             retry_after_ms: 5,
         })]),
     );
-    assert_eq!(found, include_str!("golden/v11.txt"));
+    found
 }
 
 /// Adds the calls for writes that create their leases, and for a watch that resumes.
@@ -241,7 +224,7 @@ fn grown_takeover_responses(has_values: bool) -> [NativeResponse; 2] {
 #[test]
 fn messages_of_version_12_match_golden_bytes() {
     use Overload::*;
-    let mut found = String::new();
+    let mut found = basic_messages();
     let causes = [
         RequestMemory,
         StreamMemory,
@@ -304,127 +287,4 @@ fn messages_of_version_13_match_golden_bytes() {
         std::fs::write(path, &found).unwrap();
     }
     assert_eq!(found, std::fs::read_to_string(path).unwrap());
-}
-
-/// Responds to the command `n` with outcome `n`, and passes on the messages that it receives.
-#[derive(Clone)]
-struct Service(mpsc::Sender<Vec<Packet>>);
-
-impl Leader for Service {
-    async fn write(self, _: Context, batch: Vec<Write>, timeout: u32) -> Vec<Outcome> {
-        assert_eq!(timeout, 900);
-        let number = |it: &Write| std::str::from_utf8(&it.command).unwrap().parse::<usize>();
-        batch.iter().map(|it| outcomes().remove(number(it).unwrap())).collect()
-    }
-
-    async fn administer(self, _: Context, _: AdminRequest, _: u32) -> Outcome {
-        outcomes().remove(3)
-    }
-
-    async fn query(self, _: Context, _: NodeQuery) -> Outcome<NodeReply> {
-        Err(Overload::ReadQueue.at(2))
-    }
-
-    async fn measure(self, _: Context) -> Option<Speed> {
-        None
-    }
-
-    async fn echo(self, _: Context, padding: Bytes) -> Bytes {
-        padding
-    }
-
-    async fn read(self, _: Context, _: Vec<Bytes>, _: u32) -> Outcome<Reads> {
-        Err(Overload::ReadQueue.at(2))
-    }
-
-    async fn access(self, _: Context) -> Bytes {
-        Bytes::new()
-    }
-}
-
-impl Replication for Service {
-    async fn deliver(self, _: Context, batch: Vec<Packet>, _: bool) {
-        self.0.send(batch).await.unwrap();
-    }
-}
-
-/// Serves one connection as node 2, and returns the network and the messages that arrive.
-async fn serve_one(highest: u16) -> (InProcessConnector, mpsc::Receiver<Vec<Packet>>) {
-    let (network, (sender, received)) = (InProcessConnector::default(), mpsc::channel(8));
-    let mut listener = network.listen("two").await;
-    kv_runtime::spawn(async move {
-        let (mut io, ours) = (listener.accept().await.unwrap(), hello(2, highest, Purpose::Raft));
-        let (theirs, version) = handshake::receive(&mut io, &ours, Port::Peer).await.unwrap();
-        handshake::answer(&mut io, &Hello { purpose: theirs.purpose, ..ours }).await.unwrap();
-        let accepted = Accepted { io, version, max_frame_bytes: 1 << 16, on_congestion: || {} };
-        let (service, overloaded) = (Service(sender), Fault::NoLeader { node: 2 });
-        match theirs.purpose == Purpose::Raft {
-            true => serve_replication(accepted, service, pending()).await,
-            false => serve_leader(accepted, service, 8, overloaded, pending()).await,
-        }
-    });
-    (network, received)
-}
-
-#[tokio::test(start_paused = true)]
-async fn outcomes_arrive_intact_in_both_versions() {
-    for version in [10, 11] {
-        let (network, _) = serve_one(version).await;
-        let (ours, options) = (hello(1, 11, Purpose::Forward), ConnectOptions::default());
-        let (leader, _) = connect_leader(&network, "two", &ours, node(2), &options).await.unwrap();
-        assert_eq!(leader.version, version);
-        kv_runtime::spawn(leader.dispatch);
-        let context = context_for(Duration::from_secs(5));
-        let batch = (0..outcomes().len()).map(write).collect();
-        let found = leader.client.write(context, batch, 900, |command| command == b"0").await;
-        assert_eq!(found.unwrap(), outcomes(), "version {version}");
-        let found = leader.client.administer(context, AdminRequest::Leases, 900).await;
-        assert_eq!(found.unwrap(), outcomes().remove(3), "version {version}");
-    }
-}
-
-struct Owner;
-
-impl LinkOwner for Owner {
-    fn hello(&self) -> Hello {
-        hello(1, 11, Purpose::Raft)
-    }
-
-    fn admit<'a>(&'a self, _answer: &'a Hello) -> BoxFuture<'a, Result<(), Refused>> {
-        Box::pin(async { Ok(()) })
-    }
-
-    fn broken(&self, _peer: NodeId) {}
-
-    fn refused(&self, _peer: NodeId, _refusal: Refusal) {}
-}
-
-#[tokio::test(start_paused = true)]
-async fn link_sends_the_released_form_only_to_an_older_node() {
-    let released = packets().into_iter().map(|packet| Envelope::from(packet).into()).collect();
-    for (version, expected) in [(10, released), (11, packets())] {
-        let (network, mut received) = serve_one(version).await;
-        let (network, owner) = (std::sync::Arc::new(network), std::sync::Arc::new(Owner));
-        let options = LinkOptions::new(1 << 16);
-        let (link, task) = Link::new(node(2), "two".to_owned(), network, owner, options, 1);
-        kv_runtime::spawn(task.run());
-        link.watch().wait_for(|status| status.connected).await.unwrap();
-        link.send_packets(packets()).unwrap();
-        assert_eq!(received.recv().await.unwrap(), expected, "version {version}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn version_11_gets_nothing_of_version_12() {
-    let without_cause = Fault::Overloaded { node: 2, retry_after_ms: 20 };
-    for (version, fault) in [(11, without_cause), (12, Overload::ReadQueue.at(2))] {
-        let (network, _) = serve_one(version).await;
-        let (ours, options) = (hello(1, 12, Purpose::Forward), ConnectOptions::default());
-        let (leader, _) = connect_leader(&network, "two", &ours, node(2), &options).await.unwrap();
-        kv_runtime::spawn(leader.dispatch);
-        let (client, context) =
-            (leader.client.into_typed().unwrap(), context_for(Duration::from_secs(5)));
-        assert_eq!(client.query(context, NodeQuery::Disconnect(7)).await.unwrap(), Err(fault));
-        assert_eq!(client.echo(context, "x".into()).await.is_ok(), version == 12);
-    }
 }

@@ -14,6 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use kv_types::NEWEST_VERSION;
 use parking_lot::Mutex;
 use raft_core::{
     Body, Entry, Envelope, LogIndex, LogPos, Message, Micros, NodeId, ProbeId, ReadSeq, Term,
@@ -25,6 +26,8 @@ use tokio::{
     sync::mpsc,
     time::{Instant, sleep, sleep_until, timeout},
 };
+
+use crate::stub::Echoes;
 
 const MIB: usize = 1 << 20;
 const LIMIT: usize = 17 * MIB;
@@ -38,9 +41,8 @@ fn node(id: u64) -> NodeId {
     NodeId::new(id).unwrap()
 }
 
-fn hello(id: u64, version: u16) -> Hello {
-    let hello = Hello::of_node(node(id), ClusterId(1), 0, StorageId(id.into()), Purpose::Raft);
-    Hello { versions: Versions { highest: version, ..Versions::OURS }, ..hello }
+fn hello(id: u64) -> Hello {
+    Hello::of_node(node(id), ClusterId(1), 0, StorageId(id.into()), Purpose::Raft)
 }
 
 /// The time at which a queue will be empty.
@@ -83,7 +85,6 @@ async fn carry(
 /// Node 2, behind a path.
 #[derive(Clone, Debug)]
 struct Remote {
-    version: u16,
     bandwidth: Arc<AtomicU64>,
     delay: Duration,
     /// One queue for all connections and both directions.
@@ -126,12 +127,11 @@ impl Connector for Remote {
 }
 
 impl Remote {
-    fn new(version: u16, bandwidth: u64, delay_ms: u64) -> (Self, mpsc::Receiver<Envelope>) {
+    fn new(bandwidth: u64, delay_ms: u64) -> (Self, mpsc::Receiver<Envelope>) {
         let (delivered, receiver) = mpsc::channel(1 << 16);
         let (bandwidth, delay) = (Arc::new(bandwidth.into()), Duration::from_millis(delay_ms));
         (
             Self {
-                version,
                 bandwidth,
                 delay,
                 delivered,
@@ -146,7 +146,7 @@ impl Remote {
     }
 
     async fn accept(self, mut io: Io) {
-        let ours = hello(2, self.version);
+        let ours = hello(2);
         let Ok((theirs, version)) = handshake::receive(&mut io, &ours, Port::Peer).await else {
             return;
         };
@@ -154,16 +154,14 @@ impl Remote {
         let never = std::future::pending();
         if theirs.purpose == Purpose::Forward {
             let transport = server_transport(io, version, LIMIT);
-            return drop(serve(transport, Forward::serve(self), 64, |_| None, never).await);
+            return drop(serve(transport, Echoes.serve(), 64, |_| None, never).await);
         }
         let congestion = Arc::clone(&self.congestion);
-        let transport = raft_server_transport(io, version, LIMIT, move || {
+        let on_congestion = move || {
             congestion[1].fetch_add(1, Ordering::Relaxed);
-        });
-        // Like a node, which relies on the probes of a link that sends them.
-        let count = if version >= 10 { usize::MAX } else { DELIVER_ANSWER_DELAY.count };
-        let delay = Some(AnswerDelay { count, ..DELIVER_ANSWER_DELAY });
-        drop(serve_with_delay(transport, Peer::serve(self), 64, |_| None, delay, never).await);
+        };
+        let accepted = AcceptedPeer { io, max_frame_bytes: LIMIT, on_congestion };
+        drop(serve_peer(accepted, self, never).await);
     }
 
     async fn link(&self) -> Link {
@@ -181,30 +179,9 @@ impl Peer for Remote {
     }
 }
 
-impl Forward for Remote {
-    /// Returns each command as a value.
-    async fn forward(
-        self,
-        _: Context,
-        batch: Vec<ForwardedCommand>,
-    ) -> Vec<Result<Response, WireError>> {
-        batch.into_iter().map(|write| Ok(echo(write.command))).collect()
-    }
-
-    async fn administer(self, _: Context, _: u32, _: AdminRequest) -> Result<Response, WireError> {
-        unreachable!("not called here")
-    }
-}
-
-fn echo(value: Bytes) -> Response {
-    let key = Bytes::new();
-    let item = KeyValue { key, value, create_revision: 0, mod_revision: 0, version: 0, lease: 0 };
-    Response::Value { revision: 1, found: Some(item) }
-}
-
 impl LinkOwner for Remote {
     fn hello(&self) -> Hello {
-        hello(1, NEWEST_VERSION)
+        hello(1)
     }
 
     fn admit<'a>(&'a self, _answer: &'a Hello) -> BoxFuture<'a, Result<(), Refused>> {
@@ -285,7 +262,7 @@ fn ideal(bytes: usize, bandwidth: u64) -> Duration {
 #[tokio::test(start_paused = true)]
 async fn slow_link_is_filled_without_delaying_heartbeats() {
     for (sizes, delay_ms) in [(vec![16 * MIB, 10], 1), (vec![20_000; 64], 1), (vec![MIB; 2], 20)] {
-        let (remote, mut delivered) = Remote::new(NEWEST_VERSION, SLOW, delay_ms);
+        let (remote, mut delivered) = Remote::new(SLOW, delay_ms);
         let (took, longest) = replicate(&remote.link().await, &mut delivered, &sizes).await;
         assert!(took < ideal(sizes.iter().sum(), SLOW) * 11 / 10, "{sizes:?} take {took:?}");
         assert!(longest < Duration::from_millis(200), "a heartbeat took {longest:?}");
@@ -297,7 +274,7 @@ async fn acknowledgements_that_queue_behind_data_do_not_inflate_the_window() {
     let shared = Some(Arc::new(Mutex::new(Instant::now())));
     let mut links = Vec::new();
     for _ in 0..2 {
-        let (remote, delivered) = Remote::new(NEWEST_VERSION, SLOW, 1);
+        let (remote, delivered) = Remote::new(SLOW, 1);
         links.push((Remote { shared: shared.clone(), ..remote }.link().await, delivered));
     }
     let transfers =
@@ -310,7 +287,7 @@ async fn acknowledgements_that_queue_behind_data_do_not_inflate_the_window() {
 
 #[tokio::test(start_paused = true)]
 async fn long_fast_link_is_not_held_back() {
-    let (remote, mut delivered) = Remote::new(NEWEST_VERSION, FAST, 40);
+    let (remote, mut delivered) = Remote::new(FAST, 40);
     let link = remote.link().await;
     let (cold, _) = replicate(&link, &mut delivered, &[MIB; 16]).await;
     assert!(cold < Duration::from_millis(80) * 14, "slow start takes {cold:?}");
@@ -321,10 +298,8 @@ async fn long_fast_link_is_not_held_back() {
 
 #[tokio::test(start_paused = true)]
 async fn delayed_responses_never_close_the_window() {
-    for (version, interval_ms, measured) in
-        [(NEWEST_VERSION, 1, 9), (NEWEST_VERSION, 100, 8), (9, 1, 0)]
-    {
-        let (remote, mut delivered) = Remote::new(version, FAST, 20);
+    for (interval_ms, measured) in [(1, 9), (100, 8)] {
+        let (remote, mut delivered) = Remote::new(FAST, 20);
         let (link, began) = (remote.link().await, Instant::now());
         let mut calls = tokio::time::interval(Duration::from_millis(interval_ms));
         while began.elapsed() < Duration::from_secs(3) {
@@ -333,7 +308,7 @@ async fn delayed_responses_never_close_the_window() {
                 Some(message) = delivered.recv() => {
                     let Message::Append { sent_at, .. } = message.msg else { unreachable!() };
                     let took = Micros(0).after(began.elapsed()).since(sent_at);
-                    assert!(took.as_millis() <= 22, "{took:?} at version {version}");
+                    assert!(took.as_millis() <= 22, "{took:?}");
                 }
             }
         }
@@ -350,7 +325,7 @@ async fn delayed_responses_never_close_the_window() {
 async fn small_messages_cause_few_acknowledgements_and_leave_room_for_a_large_one() {
     // Heartbeats bypass the window, and entries wait for it.
     for (bytes, returned_max) in [(0, 40), (500, 100)] {
-        let (remote, mut delivered) = Remote::new(NEWEST_VERSION, FAST, 1);
+        let (remote, mut delivered) = Remote::new(FAST, 1);
         let link = remote.link().await;
         for prev in 2..1_002 {
             link.send(vec![append(prev, bytes, Duration::ZERO)]).unwrap();
@@ -366,7 +341,7 @@ async fn small_messages_cause_few_acknowledgements_and_leave_room_for_a_large_on
 
 #[tokio::test(start_paused = true)]
 async fn link_that_slows_down_survives_and_reports_congestion() {
-    let (remote, mut delivered) = Remote::new(NEWEST_VERSION, FAST, 1);
+    let (remote, mut delivered) = Remote::new(FAST, 1);
     let link = remote.link().await;
     replicate(&link, &mut delivered, &[MIB; 8]).await;
     let reports = || remote.congestion.each_ref().map(|count| count.load(Ordering::Relaxed));
@@ -380,7 +355,7 @@ async fn link_that_slows_down_survives_and_reports_congestion() {
 
 #[tokio::test(start_paused = true)]
 async fn link_that_dies_during_a_transfer_is_closed_in_time() {
-    let (remote, _delivered) = Remote::new(NEWEST_VERSION, SLOW, 1);
+    let (remote, _delivered) = Remote::new(SLOW, 1);
     let link = remote.link().await;
     link.send(vec![append(1, 16 * MIB, Duration::ZERO)]).unwrap();
     sleep(Duration::from_secs(10)).await;
@@ -394,7 +369,7 @@ async fn link_that_dies_during_a_transfer_is_closed_in_time() {
 
 #[tokio::test(start_paused = true)]
 async fn entries_of_a_past_term_stop_occupying_the_link() {
-    let (remote, mut delivered) = Remote::new(NEWEST_VERSION, SLOW, 1);
+    let (remote, mut delivered) = Remote::new(SLOW, 1);
     let link = remote.link().await;
     link.send(vec![append(1, 16 * MIB, Duration::ZERO)]).unwrap();
     sleep(Duration::from_secs(1)).await;
@@ -407,23 +382,15 @@ async fn entries_of_a_past_term_stop_occupying_the_link() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_link_to_an_older_release_stays_open() {
-    let (remote, mut delivered) = Remote::new(9, SLOW, 1);
-    replicate(&remote.link().await, &mut delivered, &[MIB, 4 * MIB, 100, MIB]).await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn small_calls_overtake_large_ones_in_both_directions() {
-    let (remote, _delivered) = Remote::new(NEWEST_VERSION, SLOW, 1);
-    let (ours, options) = (hello(1, NEWEST_VERSION), ConnectOptions::default());
-    let connection = connect_forward(&remote, "2", &ours, node(2), &options).await.unwrap();
+    let (remote, _delivered) = Remote::new(SLOW, 1);
+    let (ours, options) = (hello(1), ConnectOptions::default());
+    let (connection, _backlog) =
+        connect_leader(&remote, "2", &ours, node(2), &options).await.unwrap();
     kv_runtime::spawn(connection.dispatch);
     let call = async |bytes| {
-        let write =
-            ForwardedCommand { timeout_ms: 1, command: noise(bytes), return_previous: true };
-        let response =
-            connection.client.forward(context_for(Duration::from_secs(600)), vec![write]);
-        assert!(response.await.unwrap() == [Ok(echo(noise(bytes)))], "changed on the way");
+        let response = connection.client.echo(context_for(Duration::from_secs(600)), noise(bytes));
+        assert!(response.await.unwrap() == noise(bytes), "changed on the way");
     };
     let small_calls = async {
         loop {
@@ -446,7 +413,7 @@ async fn invalid_fragments_close_the_connection() {
         let (mut ours, theirs) = tokio::io::duplex(MIB);
         ours.write_all(&bytes).await.unwrap();
         let transport = server_transport(Box::new(theirs), NEWEST_VERSION, LIMIT);
-        let service = Peer::serve(Remote::new(NEWEST_VERSION, FAST, 0).0);
+        let service = Peer::serve(Remote::new(FAST, 0).0);
         let served = serve(transport, service, 1, |_| None, std::future::pending()).await;
         let error = served.unwrap_err().to_string();
         assert!(error.contains(text), "{error}");

@@ -4,6 +4,7 @@
 use std::{assert_matches, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use kv_types::{NEWEST_VERSION, OLDEST_VERSION};
 use raft_core::{Envelope, LogIndex, Message, NodeId, Term, Ticket};
 use raft_rpc::*;
 use tarpc::{client::RpcError, context::Context};
@@ -11,6 +12,8 @@ use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     sync::mpsc,
 };
+
+use crate::stub::Echoes;
 
 const LIMIT: usize = 64 * 1024;
 
@@ -56,9 +59,9 @@ async fn highest_common_version_is_negotiated() {
 
 #[tokio::test(start_paused = true)]
 async fn version_mismatch_names_the_remedy() {
-    let (old, new) = (hello(1, "0.2.0", (6, 7)), hello(2, "2.1.0", (8, 9)));
-    let seen_by_old = "release 2.1.0 speaks protocol versions 8 to 9, this program (0.2.0) 6 to 7: install release 2.0 or newer";
-    let seen_by_new = "release 0.2.0 speaks protocol versions 6 to 7, this program (2.1.0) 8 to 9: install release 2.0 or newer there";
+    let (old, new) = (hello(1, "0.2.0", (6, 7)), hello(2, "2.1.0", (13, 14)));
+    let seen_by_old = "release 2.1.0 speaks protocol versions 13 to 14, this program (0.2.0) 6 to 7: install release 2.1.0 or newer";
+    let seen_by_new = "release 0.2.0 speaks protocol versions 6 to 7, this program (2.1.0) 13 to 14: install release 0.8.0 or newer there";
     let texts = |(dialled, accepted): (HandshakeResult, HandshakeResult)| {
         [dialled, accepted].map(|result| result.expect_err("refused").to_string())
     };
@@ -83,14 +86,14 @@ async fn version_refusal_is_readable_by_0_1_0() {
     let (_error, answer) = send_raw(&hello(1, "2.1.0", (8, 9)).encode()).await;
     let answer = answer.expect("answered, and readable for release 0.1.0");
     assert_eq!(answer.refusal, Some(Refusal::Version { found: 8, supported: 7 }));
-    assert_eq!(answer.advice.as_deref(), Some("install release 2.0 or newer there"));
+    assert_eq!(answer.advice.as_deref(), Some("install release 0.7.0 or newer there"));
     assert_eq!((answer.versions, &*answer.release), (Versions { lowest: 6, highest: 7 }, "0.2.0"));
 
     // A `Hello` from before release 0.1.0.
     let mut ancient = hello(1, "0.1.0", (6, 6)).encode();
     ancient[12] = 5;
     let (error, answer) = send_raw(&ancient).await;
-    assert_eq!(error.to_string(), "speaks protocol version 5, supported is 6 to 10");
+    assert_eq!(error.to_string(), "speaks protocol version 5, supported is 12 to 13");
     let refusal = answer.expect("answered").refusal;
     assert_eq!(refusal, Some(Refusal::Version { found: 5, supported: 6 }));
 }
@@ -115,80 +118,79 @@ async fn only_malformed_items_fail_the_handshake() {
     assert!(answer.is_some(), "the refusal is sent");
 }
 
-/// A service that is newer than the connection's protocol version.
-#[derive(Clone)]
-struct Newer;
-
-impl Kv for Newer {
-    async fn execute(
-        self,
-        _: Context,
-        batch: Vec<TimedRequest>,
-    ) -> Vec<Result<Response, WireError>> {
-        let unsupported = WireError::Unsupported {
-            node: 1,
-            reason: "not yet".to_owned(),
-            advice: "do this".to_owned(),
-        };
-        match batch.len() {
-            1 => vec![Err(unsupported)],
-            _ => vec![Ok(Response::Admin(AdminResponse::LevelRaised { level: 2 }))],
-        }
-    }
-
-    async fn status(self, _: Context) -> NodeStatus {
-        unreachable!("not called here")
-    }
-
-    async fn ping(self, _: Context) {}
-
-    async fn describe(self, _: Context) -> Growing<NodeDescription> {
-        let release = "0.2.0".to_owned();
-        Growing(NodeDescription { release, levels: Levels::UNNAMED, ..NodeDescription::default() })
-    }
-
-    async fn login(self, _: Context, _: Growing<Login>) -> Result<Growing<LoggedIn>, WireError> {
-        unreachable!("not called here")
-    }
-
-    async fn metrics(self, _: Context, _: bool) -> Result<String, WireError> {
-        unreachable!("not called here")
-    }
-}
-
 fn soon() -> Context {
     context_for(Duration::from_secs(5))
 }
 
 #[tokio::test(start_paused = true)]
-async fn unsupported_message_fails_only_its_call() {
-    let (a, b) = tokio::io::duplex(LIMIT);
-    kv_runtime::spawn(async move {
-        let transport = server_transport(Box::new(b), 6, LIMIT);
-        serve(transport, Newer.serve(), 8, |_| None, std::future::pending()).await
-    });
-    let transport = client_transport(Box::new(a), 6, LIMIT);
-    let client = KvClient::new(tarpc::client::Config::default(), transport).spawn();
+async fn unsupported_request_fails_only_its_call() {
+    for version in [OLDEST_VERSION, NEWEST_VERSION] {
+        let (a, b) = tokio::io::duplex(LIMIT);
+        kv_runtime::spawn(async move {
+            let transport = server_transport(Box::new(b), version, LIMIT);
+            serve(transport, Echoes.serve(), 8, |_| None, std::future::pending()).await
+        });
+        let transport = client_transport(Box::new(a), version, LIMIT);
+        let client = LeaderClient::new(tarpc::client::Config::default(), transport).spawn();
+        let result = client.access(soon()).await;
+        if version == NEWEST_VERSION {
+            result.expect("the version has it");
+        } else {
+            let Err(RpcError::Send(error)) = result else { panic!("it was sent") };
+            assert_matches!(
+                error.downcast_ref(),
+                Some(FrameError::TooNew { since: 13, spoken: 12 })
+            );
+        }
+        client.echo(soon(), "x".into()).await.expect("the connection stays usable");
+    }
+}
 
-    let Err(RpcError::Send(error)) = client.describe(soon()).await else { panic!("it was sent") };
-    let error = error.downcast_ref::<FrameError>();
-    assert_matches!(error, Some(FrameError::TooNew { since: 7, spoken: 6 }));
-    client.ping(soon()).await.expect("the connection stays usable");
+/// Returns the `Hello` of a node of this release.
+fn current(purpose: Purpose) -> Hello {
+    Hello::of_node(node(2), ClusterId(7), 0, StorageId(2), purpose)
+}
 
-    let request = Request::Admin(AdminRequest::Members);
-    let request = TimedRequest { timeout_ms: 1, request };
-    let responses = client.execute(soon(), vec![request.clone()]).await.expect("answered");
-    let translated = WireError::ChangeRefused {
-        node: 1,
-        reason: "not yet: do this".to_owned(),
-        retry_after_ms: 0,
-    };
-    assert_eq!(responses, [Err(translated)], "the error is translated");
+#[tokio::test(start_paused = true)]
+async fn only_the_previous_release_is_admitted() {
+    let ours = current(Purpose::Raft);
+    for (release, highest) in [("0.1.0", 6), ("0.5.0", 10), ("0.6.0", 11), ("0.7.0", 12)] {
+        let theirs = hello(1, release, (6, highest));
+        for result in [run_handshake(&ours, &theirs).await.0, run_handshake(&theirs, &ours).await.1]
+        {
+            match result {
+                Ok((_, version)) => assert_eq!((release, version), ("0.7.0", 12)),
+                Err(error) => {
+                    let error = error.to_string();
+                    assert!(highest < 12 && error.contains(release), "{error}");
+                    assert!(error.ends_with("install release 0.7.0 or newer there"), "{error}");
+                }
+            }
+        }
+    }
+}
 
-    let answer = client.execute(soon(), vec![request.clone(), request]).await;
-    let Err(RpcError::Server(error)) = answer else { panic!("expected a failure: {answer:?}") };
-    assert_eq!(error.detail, "this needs protocol version 7, the connection speaks 6");
-    client.ping(soon()).await.expect("the connection stays usable");
+/// Until it has opened its data directory, a node of that release claims only the versions 6 to 10.
+#[tokio::test(start_paused = true)]
+async fn unopened_node_of_0_7_0_takes_part_in_discovery() {
+    let (purpose, versions) = (Purpose::Discovery, Versions { lowest: 6, highest: 10 });
+    let theirs = Hello { purpose, versions, release: "0.7.0".to_owned(), ..Hello::of_client(None) };
+    for ours in [current(purpose), Hello { purpose, ..Hello::of_client(None) }] {
+        for (dialler, listener) in [(&ours, &theirs), (&theirs, &ours)] {
+            assert_matches!(run_handshake(dialler, listener).await, (Ok(_), Ok(_)));
+        }
+    }
+    // Its refusal makes a client try again, whereas a mismatch of versions would be final.
+    let starting = Hello { purpose: Purpose::Client, ..theirs }.refusing(Refusal::Stopping.into());
+    let (dialled, _accepted) = run_handshake(&Hello::of_client(None), &starting).await;
+    assert_matches!(
+        dialled,
+        Err(HandshakeError::Refused(Refused { refusal: Refusal::Stopping, .. }))
+    );
+    // A client of release 0.5.0 looks the same, but would go on to send frames.
+    let client = Hello { refusal: None, ..starting };
+    let (dialled, accepted) = run_handshake(&client, &current(Purpose::Client)).await;
+    assert_matches!((dialled, accepted), (Err(HandshakeError::NoCommonVersion(_)), Err(_)));
 }
 
 /// The link owner for node 1, which supports `versions`.
@@ -246,25 +248,15 @@ async fn link(ours: (u16, u16), theirs: (u16, u16)) -> (Link, mpsc::Receiver<Vec
 }
 
 #[tokio::test(start_paused = true)]
-async fn link_drops_unsupported_messages() {
-    let message = |number| Envelope {
-        from: node(1),
-        to: node(2),
-        term: Term(1),
-        msg: Message::ReadIndexReply { id: Ticket(number), index: LogIndex(number) },
-    };
-    // Every current message dates from version 6, so a version 5 peer supports none of them.
-    for (theirs, expected) in [((6, 7), Some(vec![message(1)])), ((5, 5), None)] {
-        let (link, mut delivered) = link((5, 7), theirs).await;
-        let mut watch = link.watch();
-        watch.wait_for(|status| status.connected).await.expect("the link lives");
-        link.send(vec![message(1)]).expect("connected");
-        let arrived = tokio::time::timeout(Duration::from_secs(10), delivered.recv()).await;
-        assert_eq!(arrived.ok().flatten(), expected);
-        let status = link.status();
-        assert_eq!((status.connected, status.changes), (true, 1), "{:?}", status.last_error);
-        assert_eq!(status.release, "2.1.0");
-    }
+async fn link_delivers_to_the_previous_release() {
+    let msg = Message::ReadIndexReply { id: Ticket(1), index: LogIndex(1) };
+    let batch = vec![Envelope { from: node(1), to: node(2), term: Term(1), msg }];
+    let (link, mut delivered) = link((OLDEST_VERSION, NEWEST_VERSION), (6, OLDEST_VERSION)).await;
+    link.watch().wait_for(|status| status.connected).await.expect("the link lives");
+    link.send(batch.clone()).expect("connected");
+    assert_eq!(delivered.recv().await, Some(batch));
+    let status = link.status();
+    assert_eq!((status.version, &*status.release), (OLDEST_VERSION, "2.1.0"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -275,7 +267,7 @@ async fn link_reports_version_mismatch() {
     assert_eq!(
         status.last_error.as_deref(),
         Some(
-            "peer-2: release 2.1.0 speaks protocol versions 8 to 9, this program (0.2.0) 6 to 7: install release 2.0 or newer"
+            "peer-2: release 2.1.0 speaks protocol versions 8 to 9, this program (0.2.0) 6 to 7: install release 2.1.0 or newer"
         )
     );
     assert_eq!(status.changes, 0, "it never counted as connected");

@@ -36,7 +36,7 @@ const ARROWS: [(&str, &[&str]); 35] = [
     ("crates/kv-runtime", &[]),
     ("crates/kv-net", &["kv-runtime", "kv-types", "raft-core"]),
     ("crates/etcd-wire", &["kv-net", "kv-runtime", "kv-types"]),
-    ("raft-rpc", &["etcd-wire", "kv-net", "kv-runtime", "kv-types", "raft-core"]),
+    ("raft-rpc", &["kv-net", "kv-runtime", "kv-types", "raft-core"]),
     (
         "crates/kv-client-core",
         &["kv-net", "kv-runtime", "kv-types", "kv-units", "raft-core", "raft-rpc"],
@@ -195,7 +195,7 @@ const ARROWS: [(&str, &[&str]); 35] = [
             "raft-rpc",
         ],
     ),
-    ("crates/kv-test-client", &["kv-runtime", "raft-rpc"]),
+    ("crates/kv-test-client", &["etcd-wire", "kv-runtime", "kv-types", "raft-rpc"]),
     (
         "crates/kv-testbed",
         &[
@@ -212,11 +212,13 @@ const ARROWS: [(&str, &[&str]); 35] = [
             "raft-core",
         ],
     ),
-    ("fuzz", &["etcd-wire", "kv-backup", "kv-cli", "kv-server", "raft-rpc"]),
+    ("fuzz", &["etcd-wire", "kv-backup", "kv-cli", "kv-server", "kv-types", "raft-rpc"]),
     (
         "tests",
         &[
+            "etcd-wire",
             "kv-client",
+            "kv-types",
             "kv-replica",
             "kv-server",
             "kv-sim",
@@ -450,16 +452,13 @@ fn s3_client_is_built_only_where_it_is_used() {
     assert!(with.contains("object_store") && with.contains("reqwest"), "the names are real ones");
 }
 
-/// Old nodes and clients rely on these conventions, so a second place that knows them would be a second protocol.
+/// The text of an error is for people. Code that acted on it would make it part of the protocol.
 #[test]
-fn only_the_legacy_module_knows_tags_and_borrowed_bits() {
-    let conventions =
-        ["needed: 0", "needed: needed @", "waits for memory:", "\"answer\"", "1 << 31"];
+fn no_layer_parses_a_message() {
     let parsers = ["starts_with(", "contains(", "strip_prefix(", "split_once("];
     let layers = "kv-types raft-rpc kv-state kv-replica kv-node kv-service etcd-gateway kv-console kv-client-core";
     let is_checked = |name: &str| {
         layers.split(' ').any(|layer| name.contains(&format!("{layer}/src/")))
-            && !name.contains("/legacy/")
             && !name.contains("tests")
     };
     let mut wrong = Vec::new();
@@ -467,9 +466,7 @@ fn only_the_legacy_module_knows_tags_and_borrowed_bits() {
         let text = fs::read_to_string(path).unwrap();
         for line in text.lines().take_while(|line| *line != "mod tests {") {
             let parses = |field| parsers.iter().any(|it| line.contains(&format!("{field}.{it}")));
-            if conventions.iter().any(|it| line.contains(it))
-                || ["reason", "advice", "alarm"].into_iter().any(parses)
-            {
+            if ["reason", "advice", "alarm"].into_iter().any(parses) {
                 wrong.push(format!("{}: {}", shown(path), line.trim()));
             }
         }

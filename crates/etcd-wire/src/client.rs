@@ -110,7 +110,7 @@ impl Channel {
             });
             // Callers only see that the connection has closed, so log the cause here.
             if let Err(error) = ended.await {
-                tracing::debug!(target: "raft_rpc::etcd::client", %error, "connection to etcd closed");
+                tracing::debug!(target: "etcd_wire::client", %error, "connection to etcd closed");
             }
         }));
         let metadata = HeaderMap::from_iter([

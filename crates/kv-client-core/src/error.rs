@@ -11,7 +11,7 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_types::{Fault, WireError};
+use kv_types::Fault;
 
 /// The result of a call.
 ///
@@ -408,11 +408,16 @@ impl Error {
                 (ErrorKind::LeaseNotFound, "create a new lease, and write its keys again", None)
             }
         };
-        let message = if error.is_too_large()
-            && let WireError::TooLarge { node, what, size, limit, setting } = error.clone().into()
-        {
+        let too_large = |what, size, limit, setting, node| {
             let (size, limit) = (bytes_text(size), bytes_text(limit));
             format!("{what} is {size}, limit is {limit} ({setting} on node {node})")
+        };
+        let message = if let Fault::TooLarge { node, what, size, limit, setting } = error {
+            too_large(what.as_str(), *size, *limit, setting.as_str(), *node)
+        } else if let Fault::ResponseTooLarge { node, size, limit } = *error {
+            too_large("answer", size, limit, "fixed", node)
+        } else if let Fault::ResponseExceedsMemory { node, size, limit } = *error {
+            too_large("answer", size, limit, "limits.client-memory", node)
         } else if let Fault::DiskFull { node, free, needed } = *error {
             let (free, needed) = (bytes_text(free), bytes_text(needed));
             format!("the disk of node {node} is full: {free} free, {needed} needed")

@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kv_state::{
     LeaseNews,
-    jobs::{Answer, ApplyDone, ApplyJob},
+    jobs::{ApplyDone, ApplyJob},
 };
 use kv_types::Outcome;
-use raft_core::{Envelope, FatalError, LogIndex, NodeId, RoleChange, peer::Packet};
+use raft_core::{Envelope, FatalError, LogIndex, NodeId, RoleChange};
 use raft_log::{FetchDone, FetchJob, LogDone, LogJob};
 
 use crate::{
@@ -38,13 +38,11 @@ pub struct Proposal<W> {
     pub waiter: W,
 }
 
-/// An input that a node's own drivers give to [`Consensus`](crate::Consensus). Unlike the released enum, it may grow.
+/// An input to [`Consensus`](crate::Consensus).
 #[derive(Debug)]
 pub enum ReplicaInput<W> {
     /// A message from a peer whose identity has been verified.
-    Packet(Packet),
-    /// The same from a node before protocol version 11, whose meaning depends on the state of this one.
-    LegacyPacket(Packet),
+    Message(Envelope),
     /// Writes, in order.
     Propose(Vec<Proposal<W>>),
     /// Linearizable reads that need a read index.
@@ -129,23 +127,6 @@ pub enum ReplicaInput<W> {
     },
 }
 
-/// The messages and the results of a flush. [`Outputs::send`] and [`Outputs::answers`] are their released forms.
-#[derive(Debug)]
-pub struct Outbox<W> {
-    /// Messages for peers. They may be sent immediately, reordered or dropped.
-    pub packets: Vec<Packet>,
-    /// Results for callers, mostly errors: overload, no leader, lost leadership.
-    pub outcomes: Vec<(W, Outcome)>,
-    /// Whether this leader is slow, and needs a [`ReplicaInput::Compared`] to decide whether to hand over.
-    pub needs_comparison: bool,
-}
-
-impl<W> Default for Outbox<W> {
-    fn default() -> Self {
-        Self { packets: Vec::new(), outcomes: Vec::new(), needs_comparison: false }
-    }
-}
-
 /// The work requested by [`Consensus`](crate::Consensus). The driver drains and reuses it between calls.
 #[derive(Debug)]
 pub struct Outputs<W> {
@@ -162,7 +143,9 @@ pub struct Outputs<W> {
     /// Reads whose index is known.
     pub reads_ready: Vec<ReadsReady<W>>,
     /// Responses for callers, mostly errors: overload, no leader, lost leadership.
-    pub answers: Vec<(W, Answer)>,
+    pub answers: Vec<(W, Outcome)>,
+    /// Whether this leader is slow, and needs a [`ReplicaInput::Compared`] to decide whether to hand over. Each flush sets it.
+    pub needs_comparison: bool,
     /// Changes of role, term or known leader, in order.
     pub events: Vec<RoleChange>,
     /// The effective membership. Set at startup, when it changes, and when it is known to be committed.
@@ -186,6 +169,7 @@ impl<W> Outputs<W> {
             snapshot: Vec::new(),
             reads_ready: Vec::new(),
             answers: Vec::new(),
+            needs_comparison: false,
             events: Vec::new(),
             membership: None,
             is_whole: None,

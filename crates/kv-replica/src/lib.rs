@@ -19,7 +19,7 @@
 //! 2. Every result depends only on the inputs, the seed and the bytes on disk.
 //! 3. No output follows [`Outputs::fatal`]; the process must stop.
 //!
-//! This crate is internal, and its API may change in any release. `kv-server` re-exports the stable items.
+//! This crate is internal, and its API may change in any release.
 
 mod capacity;
 mod config;
@@ -46,7 +46,6 @@ pub use capacity::{
     urgency::{Urgency, is_over_quota},
 };
 pub use config::*;
-pub use consensus::released::ConsensusInput;
 pub use consensus::{Admission, Consensus, history::Relief, status::ReplicaStatus};
 pub use directories::{LOG_DIR, other_copies};
 pub use halted::Halted;

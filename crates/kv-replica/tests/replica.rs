@@ -25,17 +25,17 @@ use std::{assert_matches, collections::BTreeMap, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use harness::{Cluster, DIR, config, put, register, tagged};
-use kv_replica::{ConsensusInput, OpenError, Parts, ReplicaConfig, ReplicaFailure};
+use kv_replica::{OpenError, Parts, ReplicaConfig, ReplicaFailure, ReplicaInput};
 use kv_state::identity::IdentityError;
-use kv_types::{Condition, Response, WireError, WriteOperation, WriteRequest};
+use kv_types::{Condition, Fault, Response, WriteOperation, WriteRequest};
 use lsm_store::{
     Executor,
     rng::SplitMix64,
-    vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, MemVfs, OpSet, Vfs},
+    vfs::{self, CrashPolicy, FaultKind, FaultWhen, MemVfs, OpSet, Vfs},
 };
 use raft_core::{Leases, LogIndex, Micros, RoleKind};
 
-fn written(response: Result<Response, WireError>) -> u64 {
+fn written(response: Result<Response, Fault>) -> u64 {
     match response {
         Ok(Response::Written { revision, .. }) => revision,
         other => panic!("not written: {other:?}"),
@@ -259,7 +259,7 @@ fn follower_serves_reads_and_redirects_writes() {
     let found = cluster.read(follower, "a").unwrap().unwrap();
     assert_eq!(&found.value[..], b"1", "the newest value");
     let refused = cluster.write(follower, &put("a", "2"));
-    let expected = WireError::NotLeader {
+    let expected = Fault::NotLeader {
         node: follower,
         hint: Some(leader),
         hint_addr: Some(format!("127.0.0.1:{}", 3330 + leader)),
@@ -289,11 +289,7 @@ fn retry_after_lost_response_applies_once() {
         let answered = cluster.run_until(3_000, |cluster| cluster.responses.contains_key(&token));
         assert!(answered, "seed {seed}: its caller waits forever");
         let response = cluster.responses.remove(&token).unwrap();
-        assert_matches!(
-            response,
-            Err(WireError::OutcomeUnknown { .. }),
-            "seed {seed}: {response:?}"
-        );
+        assert_matches!(response, Err(Fault::OutcomeUnknown { .. }), "seed {seed}: {response:?}");
 
         let second = cluster.await_leader();
         assert_ne!(second, first, "seed {seed}: another one leads");
@@ -327,7 +323,7 @@ fn overwritten_entry_is_never_applied() {
     let token = cluster.propose(first, &put("a", "lost"));
     cluster.run(2_000);
     let response = cluster.responses.remove(&token).unwrap();
-    assert_matches!(response, Err(WireError::OutcomeUnknown { .. }));
+    assert_matches!(response, Err(Fault::OutcomeUnknown { .. }));
     let second = cluster.await_leader();
     written(cluster.write(second, &put("b", "2")));
     cluster.cut.clear();
@@ -383,7 +379,7 @@ fn session_expires_after_an_hour_of_cluster_time() {
     }
     let leader = cluster.await_leader();
     let late = cluster.write(leader, &tagged(put("a", "3"), session, 3));
-    assert_eq!(late, Err(WireError::SessionExpired { session }), "never created silently");
+    assert_eq!(late, Err(Fault::SessionExpired { session }), "never created silently");
 }
 
 #[test]
@@ -450,7 +446,7 @@ fn stale_read_index_is_ignored_after_restart() {
     let token = cluster.request_read(follower);
     cluster.run(2);
     for reply in replies {
-        cluster.input(follower, ConsensusInput::Message(reply));
+        cluster.input(follower, ReplicaInput::Message(reply));
     }
     cluster.run(100);
     assert!(!cluster.served.contains_key(&token), "an old answer confirmed a new read");
@@ -496,7 +492,7 @@ fn excess_proposals_and_reads_are_rejected() {
     cluster.run(2);
     for (tokens, what) in [(&puts, "proposals"), (&reads, "reads")] {
         let refused = tokens.iter().filter(|token| {
-            matches!(cluster.responses.get(token), Some(Err(WireError::Overloaded { .. })))
+            matches!(cluster.responses.get(token), Some(Err(Fault::Saturated { .. })))
         });
         assert_eq!(refused.count(), 15, "{what}");
     }
@@ -523,11 +519,11 @@ fn partitioned_leader_fails_pending_requests() {
     let (write, read) = (cluster.propose(leader, &put("a", "1")), cluster.request_read(leader));
     cluster.run(1_500);
     let response = cluster.responses.get(&write);
-    assert_matches!(response, Some(Err(WireError::OutcomeUnknown { .. })));
+    assert_matches!(response, Some(Err(Fault::OutcomeUnknown { .. })));
     let response = cluster.responses.get(&read);
-    assert_matches!(response, Some(Err(WireError::NoLeader { .. })));
+    assert_matches!(response, Some(Err(Fault::NoLeader { .. })));
     let response = cluster.write(leader, &put("a", "2"));
-    assert_matches!(response, Err(WireError::NoLeader { .. }), "no leader is known: {response:?}");
+    assert_matches!(response, Err(Fault::NoLeader { .. }), "no leader is known: {response:?}");
 }
 
 /// A failed sync is never retried, because the retry could succeed although the data is lost.
@@ -536,16 +532,14 @@ fn failed_sync_halts_replica_and_fails_requests() {
     let mut cluster = Cluster::new(1, 3);
     cluster.await_leader();
     written(cluster.write(1, &put("a", "1")));
-    cluster.node(1).vfs.add_fault(Fault {
+    cluster.node(1).vfs.add_fault(vfs::Fault {
         ops: OpSet::SYNCS,
         when: FaultWhen::Always,
         kind: FaultKind::Io,
         path_contains: "raft-log".to_owned(),
     });
     let response = cluster.write(1, &put("a", "2"));
-    let Err(WireError::Storage { reason, .. } | WireError::OutcomeUnknown { reason, .. }) =
-        response
-    else {
+    let Err(Fault::Storage { reason, .. } | Fault::OutcomeUnknown { reason, .. }) = response else {
         panic!("{response:?}")
     };
     let Some(ReplicaFailure::Log { reason: failure }) = cluster.node(1).failure.clone() else {
@@ -555,7 +549,7 @@ fn failed_sync_halts_replica_and_fails_requests() {
     assert_eq!(cluster.status(1).role, RoleKind::Halted, "shown in status");
     cluster.node(1).vfs.clear_faults();
     let response = cluster.write(1, &put("a", "3"));
-    assert_matches!(response, Err(WireError::Storage { .. }), "and stays stopped: {response:?}");
+    assert_matches!(response, Err(Fault::Storage { .. }), "and stays stopped: {response:?}");
     cluster.crash(1, CrashPolicy::LOSE_UNSYNCED);
     cluster.start(1).unwrap();
     cluster.await_leader();
@@ -573,10 +567,10 @@ fn rejects_command_of_newer_version() {
     let proposal =
         kv_replica::Proposal { command: Bytes::from(command), return_previous: false, waiter };
     let now = cluster.now();
-    cluster.parts(1).consensus.handle(now, ConsensusInput::Propose(vec![proposal]));
+    cluster.parts(1).consensus.handle(now, ReplicaInput::Propose(vec![proposal]));
     cluster.run(2);
     let response = cluster.responses.remove(&waiter);
-    let Some(Err(WireError::BadInput { reason })) = response else { panic!("{response:?}") };
+    let Some(Err(Fault::BadInput { reason })) = response else { panic!("{response:?}") };
     assert!(
         reason.contains(&format!("version {}", kv_state::command::COMMAND_VERSION + 1)),
         "{reason}"

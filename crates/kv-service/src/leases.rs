@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use kv_runtime::spawn_blocking;
 use kv_state::{
-    LeaseView, Reads, StateReader,
+    LeaseView, StateReader,
     access::{Keys, Need, Rules},
 };
 use kv_types::{AdminRequest, AdminResponse, Fault, LeaseStatus, Listed, Request, Response};
@@ -220,7 +220,7 @@ impl Service {
     ) -> Result<Vec<Vec<Bytes>>, Fault> {
         let (state, auth) = (self.state.clone(), self.auth_of(ctx));
         let sample = move |lease| {
-            let mut keys = Reads(&state).first_keys_of_lease(lease, limit)?;
+            let mut keys = state.first_keys_of_lease(lease, limit)?;
             keys.retain(|key| auth.permits(Need::Read(Keys::One(key))));
             Ok(keys)
         };

@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_state::{Reads, StateReader};
+use kv_state::StateReader;
 use kv_types::{
     Condition, OrderedOperation, Request, TransactionOperation, WriteOperation, WriteRequest,
     lock_queue,
@@ -51,7 +51,7 @@ impl LockConflicts {
         }
         let state = state.clone();
         drop(kv_runtime::spawn_blocking(move || {
-            if let Ok(true) = Reads(&state).has_hidden_lock(&queue) {
+            if let Ok(true) = state.has_hidden_lock(&queue) {
                 *warned_at = Some(Instant::now());
                 let lock = log_keys.then(|| queue.escape_ascii().to_string());
                 tracing::warn!(target: LOG_TARGET, lock, "an etcd client takes a lock beside a native one that it cannot see: let the native client take it with `Lock::visible_to_etcd`, and permit it to write under the lock's name");

@@ -230,7 +230,7 @@ impl Service {
             return Ok(());
         }
         self.dispatcher.wait_for_first_level(Level::SIX, LEVEL_WAIT.min(timeout / 2)).await;
-        Ok(level::check(self.local.node(), Level::SIX, self.barrier(timeout / 2).await?.level)?)
+        level::check(self.local.node(), Level::SIX, self.barrier(timeout / 2).await?.level)
     }
 
     async fn disconnect(&self, ctx: &RequestContext, node: u64, connection: u64) -> Outcome<bool> {

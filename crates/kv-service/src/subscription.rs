@@ -23,7 +23,7 @@ use kv_node::{
 };
 use kv_replica::pipeline::WatchId;
 use kv_runtime::invariant;
-use kv_state::{Reads, answer_bytes, response_size::memory_bytes};
+use kv_state::{answer_bytes, response_size::memory_bytes};
 use kv_types::{Change, Fault, KeyRange, Response, Threshold, WatchRequest};
 use tokio::{
     task::{self, JoinSet, coop::consume_budget},
@@ -351,7 +351,7 @@ impl<T> Subscription<T> {
             .dispatcher
             .consensus
             .is_recovered()
-            .then(|| Reads(&service.state).changes_in_memory(&group.request));
+            .then(|| service.state.changes_in_memory(&group.request));
         let charged = cached.flatten().and_then(|(changes, revision)| {
             let response = Response::Changes { revision, changes };
             ctx.payer_of_events()

@@ -4,13 +4,9 @@
 
 use std::sync::Arc;
 
-use kv_types::{Response, WireError};
 use raft_core::{Entry, LogIndex, LogPos};
 
 use crate::level::Level;
-
-/// The result of a request.
-pub type Answer = Result<Response, WireError>;
 
 /// A job for the applier.
 #[derive(Debug)]
@@ -47,7 +43,7 @@ pub struct ApplyWaiter<W> {
 pub enum ApplyDone {
     /// The job succeeded, and its effects are visible to readers.
     Applied(Applied),
-    /// The state machine has failed, and the node stops. The job's waiters got [`WireError::Storage`], which means that the
+    /// The state machine has failed, and the node stops. The job's waiters got [`Fault::Storage`], which means that the
     /// outcome is unknown.
     Failed {
         /// The cause.

@@ -21,7 +21,7 @@
 use std::fmt;
 
 use kv_types::{
-    AccessChange, AdminRequest, Levels, Request, Secret, WireError, WriteOperation, WriteRequest,
+    AccessChange, AdminRequest, Fault, Levels, Request, Secret, WriteOperation, WriteRequest,
 };
 use lsm_store::formats::Formats;
 
@@ -126,18 +126,6 @@ impl Level {
             _ => Formats::PRETENDED,
         }
     }
-
-    /// Returns the protocol version that all releases with this level support.
-    #[must_use]
-    pub const fn protocol_version(self) -> u16 {
-        match self.0 {
-            ..=1 => kv_types::OLDEST_VERSION,
-            2 => 7,
-            3 => 8,
-            4 => 9,
-            _ => 10,
-        }
-    }
 }
 
 impl Default for Level {
@@ -237,12 +225,12 @@ const fn is_simple_name(mut name: &[u8]) -> bool {
 /// Checks that a cluster at level `in_force` accepts a write that requires `needed`.
 ///
 /// # Errors
-/// [`WireError::Unsupported`], attributed to `node`.
-pub fn check(node: u64, needed: Level, in_force: Level) -> Result<(), WireError> {
+/// [`Fault::Unsupported`], attributed to `node`.
+pub fn check(node: u64, needed: Level, in_force: Level) -> Result<(), Fault> {
     if needed <= in_force {
         return Ok(());
     }
-    Err(WireError::Unsupported {
+    Err(Fault::Unsupported {
         node,
         reason: format!(
             "the cluster is at level {in_force}, and this write needs level {needed} (node {node})"

@@ -18,7 +18,7 @@
 //! 4. Entries after the engine's durable position are replayed from the log after a restart, with the same result. The
 //!    write path therefore never syncs.
 //!
-//! This crate is internal, and its API may change in any release. `kv-server` re-exports the stable items.
+//! This crate is internal, and its API may change in any release.
 
 mod apply;
 mod apply_error;
@@ -34,7 +34,6 @@ pub mod level;
 pub mod limits;
 mod model;
 mod read;
-mod released;
 #[cfg(test)]
 mod tests;
 mod txn;
@@ -62,7 +61,7 @@ pub use read::{
     events::HistoryPin,
     export::{Export, Exported},
     leases::LeaseView,
-    reader::{Reads, StateReader, answer_bytes},
+    reader::{StateReader, answer_bytes},
     response_size,
     txn_response::{ResponseAccount, read_on_account},
 };

@@ -303,16 +303,16 @@ mod tests {
     #[test]
     fn key_and_value_limits_are_exact() {
         let limits = Limits::default();
-        assert_eq!(limits.check(2, &put(KEY_BYTES_MAX, 1 << 20)), Ok(()), "the largest");
-        let error = limits.check(2, &put(1, (1 << 20) + 1)).unwrap_err();
+        assert_eq!(check(&limits, 2, &put(KEY_BYTES_MAX, 1 << 20)), Ok(()), "the largest");
+        let error = check(&limits, 2, &put(1, (1 << 20) + 1)).unwrap_err();
         assert_eq!(
             error.to_string(),
             "value is 1048577 bytes, limit is 1048576 (limits.value on node 2)",
             "a value"
         );
-        let error = limits.check(2, &put(KEY_BYTES_MAX + 1, 0)).unwrap_err();
+        let error = check(&limits, 2, &put(KEY_BYTES_MAX + 1, 0)).unwrap_err();
         assert!(error.to_string().starts_with("key is 4097 bytes, limit is 4096"), "{error}");
-        assert!(limits.check(2, &put(0, 0)).is_err(), "an empty key");
+        assert!(check(&limits, 2, &put(0, 0)).is_err(), "an empty key");
     }
 
     #[test]
@@ -328,7 +328,7 @@ mod tests {
             let then = keys.iter().map(put).collect();
             let operation =
                 WriteOperation::Transaction(Transaction { then, ..Transaction::default() });
-            limits.check(2, &Request::Write(WriteRequest { tag: None, operation }))
+            check(&limits, 2, &Request::Write(WriteRequest { tag: None, operation }))
         };
         assert_eq!(check(&["a", "bb"]), Ok(()));
         let error = check(&["aa", "bb"]).unwrap_err().to_string();
@@ -340,7 +340,7 @@ mod tests {
     #[test]
     fn deep_nesting_names_the_limit() {
         let check =
-            |operation| Limits::default().check_write(1, &WriteRequest { tag: None, operation });
+            |operation| check_write(&Limits::default(), 1, &WriteRequest { tag: None, operation });
         let plain = |depth| {
             WriteOperation::Transaction((1..depth).fold(Transaction::default(), |inner, _| {
                 let otherwise = vec![TransactionOperation::Transaction(Nested::new(inner))];
@@ -392,9 +392,9 @@ mod tests {
             tagged(1, 1, 1, WriteOperation::RegisterSession),
             Request::Range(range),
         ] {
-            let error = limits.check(1, &request).unwrap_err();
-            assert_matches!(error, kv_types::WireError::BadInput { .. }, "{request:?}: {error}");
+            let error = check(&limits, 1, &request).unwrap_err();
+            assert_matches!(error, Fault::BadInput { .. }, "{request:?}: {error}");
         }
-        assert_eq!(limits.check(1, &tagged(1, 1, 1, delete())), Ok(()), "a sensible one");
+        assert_eq!(check(&limits, 1, &tagged(1, 1, 1, delete())), Ok(()), "a sensible one");
     }
 }

@@ -24,7 +24,7 @@
 //!
 //! [`Alarms::update`] does no I/O and reads no clock.
 
-use kv_types::legacy::connection_alarm;
+use kv_types::connection_alarm;
 use std::{fmt, time::Duration};
 
 use kv_replica::{RESUME_PERCENT, Usage, WARN_PERCENT};

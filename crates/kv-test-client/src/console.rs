@@ -88,7 +88,7 @@ impl Visitor {
 
 /// Decodes base64, with the decoder of etcd's JSON format.
 pub fn decode(value: &Value) -> Vec<u8> {
-    let request: raft_rpc::etcd::messages::PutRequest =
+    let request: etcd_wire::messages::PutRequest =
         serde_json::from_value(json!({ "value": value.as_str().unwrap() })).unwrap();
     request.value.into()
 }

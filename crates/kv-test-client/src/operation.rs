@@ -1,7 +1,8 @@
 //! Operations and their outcomes, independent of the protocol.
 
 use bytes::Bytes;
-use raft_rpc::{WireError, etcd::client::CallError};
+use etcd_wire::client::CallError;
+use kv_types::Fault;
 
 const LIMITED: &str = "the limit `";
 
@@ -88,17 +89,18 @@ pub enum Rejection {
 /// The keys or lease ids in a response, or its error.
 pub type Outcome = Result<Vec<String>, Rejection>;
 
-impl From<WireError> for Rejection {
-    fn from(error: WireError) -> Self {
+impl From<Fault> for Rejection {
+    fn from(error: Fault) -> Self {
         match error {
-            WireError::Denied { .. } => Self::Denied,
-            WireError::LoginRefused { retry_after_ms: 0, .. } => Self::Unauthenticated,
-            WireError::LoginRefused { .. } => Self::Throttled,
-            WireError::TooLarge { .. } | WireError::BadInput { .. } => Self::Invalid,
-            WireError::NoSpace { .. } => Self::NoSpace,
-            WireError::ChangeRefused { reason, .. } if reason.starts_with(LIMITED) => {
-                Self::Limited(reason)
-            }
+            Fault::Denied { .. } => Self::Denied,
+            Fault::LoginRefused { retry_after_ms: 0, .. } => Self::Unauthenticated,
+            Fault::LoginRefused { .. } => Self::Throttled,
+            Fault::TooLarge { .. }
+            | Fault::ResponseTooLarge { .. }
+            | Fault::ResponseExceedsMemory { .. }
+            | Fault::BadInput { .. } => Self::Invalid,
+            Fault::DiskFull { .. } | Fault::QuotaExceeded { .. } => Self::NoSpace,
+            Fault::LimitExceeded { exceeded, .. } => Self::Limited(exceeded.to_string()),
             other => Self::Other(other.to_string()),
         }
     }

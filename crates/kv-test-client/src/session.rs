@@ -3,17 +3,16 @@
 use std::{fmt::Write as _, sync::Arc};
 
 use bytes::Bytes;
-use raft_rpc::{
-    self as native, AccessChange, AdminRequest, AdminResponse, Check, CompareKeys, Condition,
-    ConnectOptions, Connector, Consistency, Growing, KeyRange, KvClient, Login, Projection,
-    Relation, Request, Response, TimedRequest, TransactionOperation, WriteOperation, WriteRequest,
-    connect_client,
-    etcd::{
-        client::Channel,
-        messages::{self as etcd, WatchResponse},
-    },
-    nodes::call_within,
+use etcd_wire::{
+    client::Channel,
+    messages::{self as etcd, WatchResponse},
 };
+use kv_types::{
+    self as native, AccessChange, AdminRequest, AdminResponse, Check, CompareKeys, Condition,
+    Consistency, Growing, KeyRange, Login, Projection, Relation, Request, Response, TimedRequest,
+    TransactionOperation, WriteOperation, WriteRequest,
+};
+use raft_rpc::{ConnectOptions, Connector, NativeClient, call_within, connect_client};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::io::AsyncBufReadExt as _;
@@ -25,7 +24,7 @@ pub const WATCH: &str = "etcdserverpb.Watch/Watch";
 pub const KEEP_ALIVE: &str = "etcdserverpb.Lease/LeaseKeepAlive";
 
 enum Link {
-    Native(KvClient),
+    Native(NativeClient),
     Grpc(Channel),
     /// A connection for each request.
     Http,

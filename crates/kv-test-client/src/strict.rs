@@ -1,13 +1,13 @@
 //! Users that are managed through etcd's API, as in strict mode.
 
-use prost::Message;
-use raft_rpc::etcd::{
+use etcd_wire::{
     client::{CallError, Channel},
     messages::{
         AuthenticateRequest, AuthenticateResponse, HeaderResponse, Nothing, Permission, PutRequest,
         RoleAddRequest, RoleGrantRequest, UserAddRequest, UserGrantRequest,
     },
 };
+use prost::Message;
 
 pub const DENIED: &str = "etcdserver: permission denied";
 pub const INVALID_TOKEN: &str = "etcdserver: invalid auth token";

@@ -1,6 +1,6 @@
 //! The users of the tests of access control. The secret of each is its name.
 
-use raft_rpc::{AccessChange, KeyRange, Permission, Secret};
+use kv_types::{AccessChange, KeyRange, Permission, Secret};
 
 use crate::Session;
 

@@ -43,3 +43,15 @@ impl fmt::Display for ClusterAlarm {
         )
     }
 }
+
+/// Returns the text of the alarm of a node that cannot reach `peer`.
+#[must_use]
+pub fn connection_alarm(peer: impl fmt::Display, reason: &str) -> String {
+    format!("no connection to node {peer}: {reason}")
+}
+
+/// Returns whether `text` is a [`connection_alarm`] about `peer`. A status carries its alarms only as text.
+#[must_use]
+pub fn is_connection_alarm(text: &str, peer: u64) -> bool {
+    text.starts_with(&connection_alarm(peer, ""))
+}

@@ -1,9 +1,9 @@
-//! The data model of the store: requests, responses and errors, and the protocol version of each.
+//! The data model of the store: requests, responses and errors.
 //!
 //! The order of enum variants and fields is the wire format, which `raft-rpc/PROTOCOL.md` describes. This crate has no
 //! transport, so the state machine can use it without depending on an async runtime.
 //!
-//! This crate is internal, and its API may change in any release. `raft-rpc` re-exports the stable items.
+//! This crate is internal, and its API may change in any release.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -13,14 +13,12 @@ mod alarm;
 mod backup;
 mod change_log;
 pub mod decode_budget;
-mod error;
 mod fault;
 mod growing;
 #[doc(hidden)]
 pub mod health;
 mod inspection;
 mod kv;
-pub mod legacy;
 mod limit;
 mod lock_key;
 mod manage;
@@ -37,7 +35,6 @@ pub mod revision_clock;
 #[doc(hidden)]
 pub mod revocation;
 pub mod shared_bytes;
-pub mod since;
 mod snapshot;
 mod space;
 pub mod takeover;
@@ -54,7 +51,6 @@ pub use admin::*;
 pub use alarm::*;
 pub use backup::*;
 pub use change_log::*;
-pub use error::*;
 pub use fault::*;
 pub use growing::Growing;
 pub use inspection::*;
@@ -68,7 +64,6 @@ pub use outcome::*;
 pub use overload::Overload;
 pub use redacted::Redacted;
 pub use repair::*;
-pub use since::Since;
 pub use snapshot::*;
 pub use space::*;
 pub use threshold::Threshold;

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Growing, Limit, LimitChange, LimitUse, Resource, TTL_VERSION, TYPED_VERSION};
+use crate::{Growing, Limit, LimitChange, LimitUse, OLDEST_VERSION, Resource};
 
 /// A request to any node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ pub enum ManageRequest {
 }
 
 impl ManageRequest {
-    /// Returns the protocol version that introduced it.
+    /// Returns the oldest protocol version that has it.
     #[must_use]
     pub const fn first_version(&self) -> u16 {
         match self {
@@ -49,8 +49,8 @@ impl ManageRequest {
             | Self::LimitUsage
             | Self::ChangeLimits(_)
             | Self::Survey(_)
-            | Self::Disconnect { .. } => TYPED_VERSION,
-            Self::CreatedLeases { .. } => TTL_VERSION,
+            | Self::Disconnect { .. }
+            | Self::CreatedLeases { .. } => OLDEST_VERSION,
             Self::Takeover(request) => request.first_version(),
             Self::AccessDigest => crate::ACCESS_DIGEST_VERSION,
             Self::MayUse(_) => crate::MAY_USE_VERSION,

@@ -1,6 +1,4 @@
-//! The results of requests, from the applier to the front ends, and between nodes from protocol version 11.
-//!
-//! Unlike the released types, these may gain variants, at the end. [`legacy`](crate::legacy) translates them.
+//! The results of requests, from the applier to the front ends, and between nodes.
 
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AccessBackup, Growing, IncarnationId, Limit, Response, SUPERSEDED_VERSION, TAKEOVER_VERSION,
+    AccessBackup, Growing, IncarnationId, Limit, OLDEST_VERSION, Response, SUPERSEDED_VERSION,
 };
 
 /// The terms that a takeover skips at least, for the elections that the lost nodes may hold unknown to the survivors.
@@ -60,7 +60,7 @@ impl TakeoverRequest {
             | Self::Start { .. }
             | Self::ListSuperseded
             | Self::Read(..)
-            | Self::Rejoin(_) => TAKEOVER_VERSION,
+            | Self::Rejoin(_) => OLDEST_VERSION,
             Self::StartEndingLeases { .. } | Self::ReadAccess(_) => SUPERSEDED_VERSION,
         }
     }

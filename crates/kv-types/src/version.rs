@@ -5,24 +5,24 @@
 //! feature level      per cluster: the commands and formats in use; an operator raises it
 //! ```
 //!
-//! A node never sends a message that the other end's version lacks. [`Since`](crate::Since) gives the version of each.
+//! A node never sends a message that the other end's version lacks.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The oldest protocol version that this release supports. Until release 2.0, it is that of release 0.1.0.
-pub const OLDEST_VERSION: u16 = 6;
-/// The newest protocol version of the public services. Nodes and `kv-client` use a later one.
-pub const NEWEST_VERSION: u16 = 10;
-/// The protocol version in which nodes and clients exchange [`Outcome`](crate::Outcome)s and packets, rather than the released types.
-pub const TYPED_VERSION: u16 = 11;
-/// The protocol version that names the cause of an overload, and in which nodes compare their speed.
-pub const OVERLOAD_VERSION: u16 = 12;
-/// The protocol version in which a write carries its TTLs, and a watch says that it is resumed.
-pub const TTL_VERSION: u16 = 12;
-/// The first version with takeovers.
-pub const TAKEOVER_VERSION: u16 = 12;
+/// The oldest protocol version that this release speaks: that of the previous release.
+pub const OLDEST_VERSION: u16 = 12;
+/// The newest protocol version.
+pub const NEWEST_VERSION: u16 = 13;
+
+/// Returns the first release that speaks a protocol version from [`OLDEST_VERSION`] on.
+#[must_use]
+pub const fn first_release(version: u16) -> &'static str {
+    if version <= OLDEST_VERSION { "0.7.0" } else { "0.8.0" }
+}
+const _: () = assert!(OLDEST_VERSION == 12 && NEWEST_VERSION == 13, "name their releases above");
+
 /// The first version in which a follower forwards reads.
 pub const FORWARDED_READS_VERSION: u16 = 13;
 /// The first version in which a client can ask for its permission on keys.
@@ -31,27 +31,9 @@ pub const MAY_USE_VERSION: u16 = 13;
 pub const SUPERSEDED_VERSION: u16 = 13;
 /// The first version in which a backup can notice any change to users without exporting them.
 pub const ACCESS_DIGEST_VERSION: u16 = 13;
-/// The newest protocol version of nodes and `kv-client`.
-pub const CURRENT_VERSION: u16 = FORWARDED_READS_VERSION;
 
 /// The release to assume for a peer that does not report one.
 pub const UNNAMED_RELEASE: &str = "0.1.0";
-
-/// Returns the first release that supports a protocol version.
-#[must_use]
-pub const fn first_release(version: u16) -> &'static str {
-    match version {
-        ..=OLDEST_VERSION => UNNAMED_RELEASE,
-        7 => "0.2.0",
-        8 => "0.3.0",
-        9 => "0.4.0",
-        10 => "0.5.0",
-        11 => "0.6.0",
-        12 => "0.7.0",
-        _ => "0.8.0",
-    }
-}
-const _: () = assert!(CURRENT_VERSION == 13, "name the release of a new version above");
 
 /// The protocol versions that one end of a connection supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,7 +45,7 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// The versions of the public services of this release.
+    /// The versions of this release.
     pub const OURS: Self = Self { lowest: OLDEST_VERSION, highest: NEWEST_VERSION };
     /// The versions of release 0.1.0, which does not report any.
     pub const UNNAMED: Self = Self { lowest: 6, highest: 6 };

@@ -7,7 +7,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use kv_net::{Connector, TcpConnector};
 use kv_types::NodeStatus;
-use raft_rpc::{ConnectOptions, KvClient, connect_client, context_for};
+use raft_rpc::{ConnectOptions, NativeClient, connect_client, context_for};
 use tokio::task::JoinHandle;
 
 /// The interval at which [`wait_until`] checks its condition. A status request costs a node about 50 µs.
@@ -23,7 +23,7 @@ pub struct Probe {
 }
 
 struct Connected {
-    client: KvClient,
+    client: NativeClient,
     dispatch: JoinHandle<()>,
 }
 

@@ -15,7 +15,7 @@ use kv_types::{
     Fault, Growing, LoggedIn, Login, ManageRequest, ManageResponse, NodeDescription, NodeStatus,
     Outcome, Overload, Request, Response, Success, TimedRequest, WatchRequest, ttl::Ttls,
 };
-use raft_rpc::clients::{Native, Watches};
+use raft_rpc::{Native, Watches};
 use tarpc::context::Context;
 
 /// One native connection. tarpc clones it for each request.

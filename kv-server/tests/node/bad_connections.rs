@@ -3,11 +3,12 @@
 use std::net::SocketAddr;
 
 use crate::native::{Native, get, node, put, revision, value};
-use kv_server::level::{self, Level};
+use kv_state::level::{self, Level};
 use kv_test_client::in_time;
 use kv_testbed::{Setup, client_addr, peer_addr, until};
+use kv_types::Consistency;
 use raft_rpc::{
-    ClusterId, ConnectOptions, Consistency, Hello, Purpose, StorageId, connect_client, connect_raft,
+    ClusterId, ConnectOptions, Hello, Purpose, StorageId, connect_client, connect_raft,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

@@ -5,10 +5,10 @@ use std::{assert_matches, time::Duration};
 use crate::native::{Native, STALE, get, put, revision, value};
 use bytes::Bytes;
 use futures::future::join_all;
-use kv_server::level::Level;
+use kv_state::level::Level;
 use kv_testbed::{Setup, TIMEOUT, until};
-use raft_rpc::{
-    Consistency, KeyRange, Projection, RangeRequest, Request, Response, Role, WireError,
+use kv_types::{
+    Consistency, Fault, KeyRange, Projection, RangeRequest, Request, Response, Role,
     WriteOperation, WriteRequest,
 };
 
@@ -181,7 +181,7 @@ fn full_queue_rejects_writes_as_overloaded() {
         // An internal proposal may occupy one slot.
         assert!([(4, 6), (3, 7)].contains(&(taken.len(), refused.len())), "{refused:?}");
         for response in refused {
-            assert_matches!(response, Err(WireError::Overloaded { node: 1, .. }));
+            assert_matches!(response, Err(Fault::Saturated { node: 1, .. }));
         }
         client.one(put("later", "x")).await.expect("the queue has capacity again");
     });
@@ -204,15 +204,15 @@ fn quorum_loss_allows_only_stale_reads() {
             "{alarms:?}"
         );
         let responses = client.batch(vec![put("key-02", "x")], Duration::from_millis(200)).await;
-        assert_eq!(responses, [Err(WireError::NoLeader { node: leader })]);
+        assert_eq!(responses, [Err(Fault::NoLeader { node: leader })]);
         let reads = vec![get("key-01", Consistency::Linearizable)];
         let responses = client.batch(reads, Duration::from_millis(200)).await;
-        assert_eq!(responses, [Err(WireError::NoLeader { node: leader })]);
+        assert_eq!(responses, [Err(Fault::NoLeader { node: leader })]);
         let found = client.one(get("key-01", STALE)).await;
         assert_eq!(value(found).as_deref(), Some(&b"content 01"[..]));
         until("the data exceeds its maximum age", async || {
             let young = get("key-01", Consistency::Stale { max_age_ms: Some(1) });
-            matches!(client.one(young).await, Err(WireError::TooStale { max_age_ms: 1, .. }))
+            matches!(client.one(young).await, Err(Fault::TooStale { max_age_ms: 1, .. }))
         })
         .await;
     });
@@ -224,7 +224,7 @@ fn read_at_future_revision_times_out() {
         let client = Native::connect(cluster, cluster.leader().await).await;
         let reads = vec![get("key", Consistency::AtLeast(1_000_000))];
         let responses = client.batch(reads, Duration::from_millis(50)).await;
-        assert_eq!(responses, [Err(WireError::Timeout { node: 1 })]);
+        assert_eq!(responses, [Err(Fault::Timeout { node: 1 })]);
     });
 }
 

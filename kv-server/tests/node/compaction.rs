@@ -3,19 +3,17 @@
 use std::{assert_matches, time::Duration};
 
 use bytes::Bytes;
+use etcd_wire::{
+    client::Answers,
+    messages::{
+        LeaseGrantRequest, LeaseGrantResponse, PutRequest, PutResponse, WatchCreateRequest,
+        WatchResponse, Watching,
+    },
+};
 use futures::{StreamExt as _, future::join_all};
 use kv_client::{Client, WatchEvent, WatchStream, prefix};
 use kv_testbed::{Cluster, Links, Setup, TIMEOUT, until};
-use raft_rpc::{
-    Import, Request, Response, WatchRequest, WireError, WriteOperation, WriteRequest,
-    etcd::{
-        client::Answers,
-        messages::{
-            LeaseGrantRequest, LeaseGrantResponse, PutRequest, PutResponse, WatchCreateRequest,
-            WatchResponse, Watching,
-        },
-    },
-};
+use kv_types::{Fault, Import, Request, Response, WatchRequest, WriteOperation, WriteRequest};
 use tokio::time::{Instant, interval, timeout};
 
 use crate::{
@@ -468,7 +466,7 @@ fn watches_that_resume_before_a_restore_are_cancelled() {
             }
             kv.put("quiet", "").await.unwrap();
             let (native, etcd) = resumed.await;
-            assert_eq!(native, Err(WireError::Compacted { requested: 50, oldest: 100 }));
+            assert_eq!(native, Err(Fault::Compacted { requested: 50, oldest: 100 }));
             assert_eq!((etcd.canceled, etcd.compact_revision), (true, 100));
         });
     }

@@ -8,7 +8,7 @@ use kv_test_client::{
     console::{decode, fields, text},
 };
 use kv_testbed::{Cluster, Setup, eventually};
-use raft_rpc::{AccessChange, AdminRequest, Request};
+use kv_types::{AccessChange, AdminRequest, Request};
 use serde_json::{Value, json};
 
 use crate::{

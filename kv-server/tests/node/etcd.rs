@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use futures::stream;
-use kv_testbed::Setup;
-use prost::Message;
-use raft_rpc::etcd::{
+use etcd_wire::{
     client::{Answers, CallError, Channel},
     messages::{
         AuthenticateRequest, AuthenticateResponse, CampaignRequest, CampaignResponse,
@@ -16,6 +13,9 @@ use raft_rpc::etcd::{
         UserGrantRequest, WatchCreateRequest, WatchRequest, WatchResponse, Watching,
     },
 };
+use futures::stream;
+use kv_testbed::Setup;
+use prost::Message;
 use tokio::{io::AsyncWriteExt as _, sync::mpsc, time::timeout};
 
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use kv_client::Credentials;
-use kv_test_client::strict::{
-    APP, DENIED, INVALID_TOKEN, PASSWORD, authenticate, enable_users, outcome, put,
-};
-use kv_testbed::{Cluster, Setup};
-use raft_rpc::etcd::{
+use etcd_wire::{
     client::Channel,
     messages::{
         AuthStatusResponse, LeaseGrantRequest, LeaseRequest, Nothing, RolesResponse,
         UserPasswordRequest, UserRequest, UsersResponse, WatchResponse, Watching,
     },
 };
+use kv_client::Credentials;
+use kv_test_client::strict::{
+    APP, DENIED, INVALID_TOKEN, PASSWORD, authenticate, enable_users, outcome, put,
+};
+use kv_testbed::{Cluster, Setup};
 
 use crate::etcd;
 

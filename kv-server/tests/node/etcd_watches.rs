@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use etcd_wire::messages::{WatchCancelRequest, WatchCreateRequest, WatchResponse, Watching};
 use kv_testbed::Setup;
-use raft_rpc::etcd::messages::{WatchCancelRequest, WatchCreateRequest, WatchResponse, Watching};
 
 use crate::etcd::{create, next, watch};
 

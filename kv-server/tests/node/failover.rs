@@ -2,13 +2,11 @@
 
 use std::{assert_matches, cell::Cell, time::Duration};
 
+use etcd_wire::messages::{PutRequest, PutResponse};
 use futures::future::join_all;
 use kv_client::Consistency;
 use kv_testbed::{Links, Setup, TIMEOUT, until};
-use raft_rpc::{
-    Role, WireError,
-    etcd::messages::{PutRequest, PutResponse},
-};
+use kv_types::{Fault, Role};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
@@ -73,7 +71,7 @@ fn write_forwarded_to_frozen_leader_returns_after_failover() {
         follower.one(put("handed", "on")).await.unwrap();
         let frozen = cluster.process(old).pause(None);
         let responses = timeout(TIMEOUT, follower.batch(vec![put("waiting", "")], 10 * TIMEOUT)).await.unwrap();
-        assert_matches!(responses[..], [Err(WireError::OutcomeUnknown { node, .. })] if node == through, "{responses:?}");
+        assert_matches!(responses[..], [Err(Fault::OutcomeUnknown { node, .. })] if node == through, "{responses:?}");
         drop(frozen);
         cluster.converged().await;
     });

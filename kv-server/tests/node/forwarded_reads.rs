@@ -2,23 +2,20 @@
 
 use std::{any::Any, sync::Arc, time::Duration};
 
+use etcd_wire::{
+    client::Channel,
+    messages::{
+        LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MemberListRequest,
+        MembersResponse, Nothing, Operation, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+        TxnResponse, WatchCreateRequest, Watching,
+    },
+};
 use futures::{StreamExt as _, future::join_all};
 use kv_client::{Consistency, WatchEvent, prefix};
 use kv_client_core::internals::LeaseHistory as _;
 use kv_test_client::{FrontEnd, Op, Rejection, Session, Visitor, console::fields, ok, value};
 use kv_testbed::{Cluster, Links, Setup, until};
-use kv_types::{Limit, LimitChange, Resource, Subject};
-use raft_rpc::{
-    AccessChange,
-    etcd::{
-        client::Channel,
-        messages::{
-            LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-            MemberListRequest, MembersResponse, Nothing, Operation, RangeRequest, RangeResponse,
-            RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, Watching,
-        },
-    },
-};
+use kv_types::{AccessChange, Limit, LimitChange, Resource, Subject};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use kv_test_client::{FrontEnd, Op, Outcome, Rejection, Session, ok};
-use raft_rpc::AccessChange;
+use kv_types::AccessChange;
 use serde_json::{Value, json};
 
 use crate::secured::{OWNERLESS_LEASES, QUOTA_BYTES, Secured};

@@ -2,19 +2,16 @@
 
 use std::{any::Any, time::Duration};
 
+use etcd_wire::{
+    client::Answers,
+    messages::{Nothing, SnapshotResponse, WatchCreateRequest, WatchResponse, Watching},
+};
 use kv_client::{Client, ErrorKind, prefix};
 use kv_service::HOLD_TIME;
 use kv_test_client::value;
 use kv_testbed::{Cluster, Setup, eventually, until};
-use raft_rpc::{
-    Condition, ConnectOptions, Connection, Request, TimedRequest, WatchRequest, WriteOperation,
-    WriteRequest, connect_client,
-    etcd::{
-        client::Answers,
-        messages::{Nothing, SnapshotResponse, WatchCreateRequest, WatchResponse, Watching},
-    },
-    nodes::call_within,
-};
+use kv_types::{Condition, Request, TimedRequest, WatchRequest, WriteOperation, WriteRequest};
+use raft_rpc::{ConnectOptions, Connection, call_within, connect_client};
 use tokio::time::{Instant, interval, sleep, timeout};
 
 use crate::etcd::{create, next, watch};

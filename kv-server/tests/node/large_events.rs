@@ -1,10 +1,10 @@
 //! Watch responses stay within gRPC's default limit, and large revisions within the memory budget.
 
+use etcd_wire::messages::{WatchCreateRequest, Watching};
 use futures::{StreamExt as _, future::join_all};
 use kv_client::{ErrorKind, WatchEvent, prefix};
 use kv_testbed::Setup;
 use prost::Message as _;
-use raft_rpc::etcd::messages::{WatchCreateRequest, Watching};
 
 use crate::etcd::{create, next, watch};
 

@@ -1,16 +1,16 @@
 //! Expensive requests and large responses, through a follower and over both protocols.
 
 use bytes::Bytes;
-use futures::future::{join_all, try_join_all};
-use kv_client::{Client, Effect, ErrorKind, prefix, transaction};
-use kv_testbed::{Cluster, Setup};
-use raft_rpc::etcd::{
+use etcd_wire::{
     client::Channel,
     messages::{
         DeleteRangeRequest, DeleteRangeResponse, Operation, Outcome, PutRequest, PutResponse,
         RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
     },
 };
+use futures::future::{join_all, try_join_all};
+use kv_client::{Client, Effect, ErrorKind, prefix, transaction};
+use kv_testbed::{Cluster, Setup};
 
 const TXN: &str = "etcdserverpb.KV/Txn";
 const VALUE_BYTES: usize = 1 << 20;

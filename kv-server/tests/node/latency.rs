@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use kv_client::{Client, Relation, prefix, transaction};
 use kv_testbed::{Cluster, Links, Setup, TIMEOUT, until};
-use raft_rpc::{Request, Response, SessionTag, WriteOperation, WriteRequest};
+use kv_types::{Request, Response, SessionTag, WriteOperation, WriteRequest};
 use tokio::time::Instant;
 
 use crate::native::{Native, put, revision};

@@ -1,9 +1,9 @@
 //! Logins while a cluster changes its feature level or its members.
 
+use etcd_wire::messages::Nothing;
 use kv_client::{Credentials, ErrorKind, Result, Secret};
 use kv_test_client::strict::{INVALID_TOKEN, authenticate, outcome};
 use kv_testbed::{client_addr, peer_addr, until};
-use raft_rpc::etcd::messages::Nothing;
 
 use crate::secured::Secured;
 

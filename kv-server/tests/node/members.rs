@@ -1,18 +1,16 @@
 //! Adding, removing and moving nodes while the cluster serves requests.
 
 use crate::native::{Native, Outcome, get, node, put, revision, value};
+use etcd_wire::messages::{MemberAddRequest, MemberAddResponse};
 use futures::future::join_all;
-use kv_server::{
-    ServerFailure,
-    level::{self, Level},
-    replica::ReplicaFailure,
-};
+use kv_replica::ReplicaFailure;
+use kv_server::ServerFailure;
+use kv_state::level::{self, Level};
 use kv_testbed::{Cluster, Setup, client_addr, peer_addr, until};
-use raft_rpc::{
-    AdminRequest, AdminResponse, ClusterId, ConnectOptions, Consistency, Hello, MemberChange,
-    MemberStatus, Purpose, Request, Response, StorageId, WireError, connect_raft,
-    etcd::messages::{MemberAddRequest, MemberAddResponse},
+use kv_types::{
+    AdminRequest, AdminResponse, Consistency, Fault, MemberChange, MemberStatus, Request, Response,
 };
+use raft_rpc::{ClusterId, ConnectOptions, Hello, Purpose, StorageId, connect_raft};
 
 /// Requests a membership change, retrying while it is refused, for example until a learner has caught up.
 async fn change(client: &Native, change: MemberChange) -> Vec<MemberStatus> {
@@ -25,7 +23,7 @@ async fn change(client: &Native, change: MemberChange) -> Vec<MemberStatus> {
                 members = found;
                 true
             }
-            Err(WireError::ChangeRefused { .. }) => false,
+            Err(Fault::ChangeRefused { .. }) => false,
             other => unreachable!("neither changed nor refused: {other:?}"),
         }
     })
@@ -220,7 +218,7 @@ fn leadership_transfers_through_any_node() {
             match response {
             Ok(Response::Admin(AdminResponse::HandedOver { .. }))
             // The forwarding follower may see the new leader before the old leader's response.
-            | Err(WireError::OutcomeUnknown { .. } | WireError::ChangeRefused { .. }) => {}
+            | Err(Fault::OutcomeUnknown { .. } | Fault::ChangeRefused { .. }) => {}
             other => panic!("{other:?}"),
         }
             client.status().await.leader == Some(next)

@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_testbed::{Cluster, TIMEOUT};
-use raft_core::NodeId;
-use raft_rpc::{
-    Condition, ConnectOptions, Connection, Consistency, GetRequest, KvClient, NodeStatus, Request,
-    Response, TimedRequest, WireError, WriteOperation, WriteRequest, connect_client,
-    nodes::call_within,
+use kv_types::{
+    Condition, Consistency, Fault, GetRequest, NodeStatus, Request, Response, TimedRequest,
+    WriteOperation, WriteRequest,
 };
+use raft_core::NodeId;
+use raft_rpc::{ConnectOptions, Connection, NativeClient, call_within, connect_client};
 
-pub(crate) type Outcome = Result<Response, WireError>;
+pub(crate) type Outcome = Result<Response, Fault>;
 
 /// A stale read of any age.
 pub(crate) const STALE: Consistency = Consistency::Stale { max_age_ms: None };
 
 #[derive(Clone)]
-pub(crate) struct Native(KvClient);
+pub(crate) struct Native(NativeClient);
 
 impl Native {
     pub(crate) async fn connect(cluster: &Cluster, id: u64) -> Self {

@@ -4,6 +4,10 @@
 
 use std::time::Duration;
 
+use etcd_wire::{
+    client::{CallError, Channel},
+    messages::*,
+};
 use futures::{
     StreamExt as _,
     future::{join_all, join5},
@@ -12,10 +16,6 @@ use futures::{
 use kv_test_client::in_time;
 use kv_testbed::{Calls, Cluster, Setup, Stall, until};
 use prost::Message;
-use raft_rpc::etcd::{
-    client::{CallError, Channel},
-    messages::*,
-};
 use tokio::{task::JoinHandle, time::timeout};
 
 use crate::{

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use etcd_wire::{
+    client::{CallError, Channel},
+    messages::{PutRequest, PutResponse, RangeRequest, RangeResponse},
+};
 use futures::future::{join_all, try_join_all};
 use kv_client::ErrorKind;
 use kv_service::MemoryUse;
 use kv_testbed::{Setup, until};
-use raft_rpc::etcd::{
-    client::{CallError, Channel},
-    messages::{PutRequest, PutResponse, RangeRequest, RangeResponse},
-};
 use tokio::{io::AsyncWriteExt as _, time::Instant};
 
 use crate::{

@@ -2,21 +2,19 @@
 
 use std::sync::Arc;
 
+use etcd_wire::{
+    client::Answers,
+    messages::{
+        LeaseKeepAliveResponse, LeaseRequest, Operation, RangeRequest, RequestOp, TxnRequest,
+        TxnResponse, WatchRequest, WatchResponse,
+    },
+};
 use futures::channel::mpsc;
 use kv_test_client::{
     FrontEnd, KEEP_ALIVE, Op, Outcome, Rejection, Session, WATCH, etcd_watch, in_time,
     native_watch, ok, texts, watched,
 };
-use raft_rpc::{
-    AccessChange, Response,
-    etcd::{
-        client::Answers,
-        messages::{
-            LeaseKeepAliveResponse, LeaseRequest, Operation, RangeRequest, RequestOp, TxnRequest,
-            TxnResponse, WatchRequest, WatchResponse,
-        },
-    },
-};
+use kv_types::{AccessChange, Response};
 
 use crate::secured::{OWNERLESS_LEASES, Secured};
 

@@ -3,6 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use etcd_wire::{
+    client::{CallError, Channel},
+    messages::{
+        AlarmRequest, AlarmResponse, CompactionRequest, DeleteRangeRequest, HeaderResponse,
+        Nothing, Operation, PutRequest, RangeRequest, RequestOp, StatusResponse, TxnRequest,
+        TxnResponse,
+    },
+};
 use futures::StreamExt as _;
 use kv_client::{
     ErrorKind, prefix,
@@ -11,14 +19,6 @@ use kv_client::{
 use kv_server::config::OperationsConfig;
 use kv_test_client::{FrontEnd, Session, value};
 use kv_testbed::{Setup, eventually};
-use raft_rpc::etcd::{
-    client::{CallError, Channel},
-    messages::{
-        AlarmRequest, AlarmResponse, CompactionRequest, DeleteRangeRequest, HeaderResponse,
-        Nothing, Operation, PutRequest, RangeRequest, RequestOp, StatusResponse, TxnRequest,
-        TxnResponse,
-    },
-};
 use tokio::time::Instant;
 
 use crate::{native::other_than, secured::Secured};

@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use etcd_wire::{client::Channel, messages::Watching};
 use futures::{StreamExt as _, future::try_join_all};
 use kv_client::{WatchEvent, prefix};
 use kv_server::testing::TestCluster;
-use raft_rpc::etcd::{client::Channel, messages::Watching};
 use tokio::sync::mpsc;
 
 use crate::{

@@ -3,10 +3,11 @@
 use std::{assert_matches, cell::Cell, time::Duration};
 
 use futures::{future::join_all, poll};
-use kv_server::{ServerFailure, replica::ReplicaFailure};
+use kv_replica::ReplicaFailure;
+use kv_server::ServerFailure;
 use kv_testbed::{Cluster, Setup, until};
-use lsm_store::vfs::{Fault, FaultKind, FaultWhen, OpSet};
-use raft_rpc::{Consistency, TimedRequest, WireError};
+use kv_types::{Consistency, Fault, TimedRequest};
+use lsm_store::vfs::{self, FaultKind, FaultWhen, OpSet};
 use tokio::time::sleep;
 
 use crate::{
@@ -33,17 +34,14 @@ fn failed_sync_stops_node_without_acknowledging() {
     Setup::nodes(1).run(async |cluster| {
         let client = Native::connect(cluster, 1).await;
         revision(client.one(put("key-01", "content 01")).await);
-        cluster.disk(1).files.add_fault(Fault {
+        cluster.disk(1).files.add_fault(vfs::Fault {
             ops: OpSet::SYNCS,
             when: FaultWhen::Always,
             kind: FaultKind::Io,
             path_contains: String::new(),
         });
         let response = client.one(put("key-02", "content 02")).await;
-        assert_matches!(
-            response,
-            Err(WireError::OutcomeUnknown { .. } | WireError::Storage { .. })
-        );
+        assert_matches!(response, Err(Fault::OutcomeUnknown { .. } | Fault::Storage { .. }));
         let failure = cluster.exit(1).await.expect_err("it failed");
         assert_matches!(failure, ServerFailure::Replica(ReplicaFailure::Log { .. }));
         assert!(failure.to_string().contains("sync"), "it says what failed: {failure}");

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use etcd_wire::{
+    client::{CallError, Channel},
+    messages::{PutRequest, PutResponse, RangeRequest, RangeResponse},
+};
 use futures::{StreamExt as _, future::join_all, stream};
 use kv_server::config::ServerConfig;
 use kv_test_client::value;
 use kv_testbed::{Cluster, Links, Setup, TIMEOUT, until};
-use raft_rpc::etcd::{
-    client::{CallError, Channel},
-    messages::{PutRequest, PutResponse, RangeRequest, RangeResponse},
-};
 use tokio::time::Instant;
 
 use crate::{etcd_api::get, native::other_than};

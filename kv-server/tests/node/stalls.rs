@@ -2,17 +2,15 @@
 
 use std::time::Duration;
 
+use etcd_wire::{
+    client::Channel,
+    messages::{LeaseKeepAliveResponse, LeaseRequest},
+};
 use futures::future::join_all;
 use kv_client::ErrorKind;
 use kv_test_client::KEEP_ALIVE;
 use kv_testbed::{Setup, TIMEOUT, until};
-use raft_rpc::{
-    AdminRequest, AdminResponse, Request, Response, StorageState, TimedRequest,
-    etcd::{
-        client::Channel,
-        messages::{LeaseKeepAliveResponse, LeaseRequest},
-    },
-};
+use kv_types::{AdminRequest, AdminResponse, Request, Response, StorageState, TimedRequest};
 use tokio::time::{sleep, timeout};
 
 use crate::native::{Native, other_than, put};

@@ -2,17 +2,15 @@
 
 use std::time::Duration;
 
+use etcd_wire::{
+    client::{Answers, CallError, Channel},
+    messages::{HealthResponse, Nothing, PutRequest, PutResponse, Watching},
+};
 use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use kv_runtime::spawn;
 use kv_test_client::in_time;
 use kv_testbed::{Calls, Cluster, Setup, Stall, until};
-use raft_rpc::{
-    ConnectOptions, connect_client,
-    etcd::{
-        client::{Answers, CallError, Channel},
-        messages::{HealthResponse, Nothing, PutRequest, PutResponse, Watching},
-    },
-};
+use raft_rpc::{ConnectOptions, connect_client};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     time::timeout,

@@ -2,11 +2,11 @@
 
 use std::{assert_matches, future::ready, time::Duration};
 
+use etcd_wire::messages::WatchResponse;
 use futures::{StreamExt as _, stream};
 use kv_client::{Client, ErrorKind, WatchEvent};
 use kv_test_client::{WATCH, etcd_watch};
 use kv_testbed::{Cluster, Links, Setup, eventually};
-use raft_rpc::etcd::messages::WatchResponse;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::secured::Secured;

@@ -3,6 +3,13 @@
 use std::{assert_matches, cell::Cell, time::Duration};
 
 use bytes::Bytes;
+use etcd_wire::{
+    client::{CallError, Channel},
+    messages::{
+        DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse,
+        LockRequest, LockResponse, PutRequest, PutResponse, WatchResponse,
+    },
+};
 use futures::{StreamExt as _, future::join_all, stream};
 use kv_client::{
     Client, Credentials, ErrorKind, WatchEvent, only,
@@ -12,13 +19,6 @@ use kv_runtime::select;
 use kv_test_client::{FrontEnd, Op, Rejection, Session, etcd_watch, strict::authenticate, value};
 use kv_testbed::{Setup, eventually, until};
 use kv_types::{Limit, LimitChange, Resource, Subject};
-use raft_rpc::etcd::{
-    client::{CallError, Channel},
-    messages::{
-        DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse,
-        LockRequest, LockResponse, PutRequest, PutResponse, WatchResponse,
-    },
-};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::secured::Secured;

@@ -5,7 +5,7 @@ use std::assert_matches;
 use futures::{StreamExt as _, future::join_all, poll, stream::FuturesUnordered};
 use kv_client::prefix;
 use kv_testbed::{Setup, TIMEOUT};
-use raft_rpc::{Request, Response, TimedRequest, WatchRequest, only};
+use kv_types::{Request, Response, TimedRequest, WatchRequest, only};
 use tokio::task::unconstrained;
 
 use crate::native::{Native, STALE, get, put, revision};

@@ -14,7 +14,7 @@ use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use core::time::Duration;
 
 use super::{ElectionTimer, Leader, Role, succession::Turn};
-use crate::{Ballot, Membership, Micros, NodeId, Term, VoteKind, peer::Message, raft::Raft};
+use crate::{Ballot, Membership, Message, Micros, NodeId, Term, VoteKind, raft::Raft};
 
 /// A pre-vote in progress.
 #[derive(Debug)]

@@ -11,8 +11,8 @@ use core::time::Duration;
 
 use super::{ElectionTimer, Role, earliest};
 use crate::{
-    Entry, FatalError, LogIndex, LogPos, Micros, NodeId, ProbeId, ReadSeq, Reject, Term, Ticket,
-    common::Common, peer::Message, raft::Raft,
+    Entry, FatalError, LogIndex, LogPos, Message, Micros, NodeId, ProbeId, ReadSeq, Reject, Term,
+    Ticket, common::Common, raft::Raft,
 };
 
 /// Follower state.

@@ -18,11 +18,10 @@ use super::{
     transfer::Transfer, uncommitted::Uncommitted,
 };
 use crate::{
-    Body, Effect, Effects, Entry, FetchFor, FetchId, LogIndex, LogPos, Micros, NodeId, Outcome,
-    ProbeId, ReadSeq, Reject, Term, Ticket,
+    Body, Effect, Effects, Entry, Envelope, FetchFor, FetchId, LogIndex, LogPos, Message, Micros,
+    NodeId, Outcome, ProbeId, ReadSeq, Reject, Term, Ticket,
     codec::ENTRY_HEADER_BYTES,
     common::Common,
-    peer::{Message, Packet},
     progress::{Fetch, Flow, Inflight, Progress},
     raft::Raft,
     read_index::{ReadQueue, Requester},
@@ -637,7 +636,7 @@ impl Sender<'_> {
 
     fn send(&mut self, common: &Common, to: NodeId, msg: Message) {
         let (from, term) = (common.id, common.term());
-        self.out.send(Packet { from, to, term, msg });
+        self.out.send(Envelope { from, to, term, msg });
     }
 }
 

@@ -19,9 +19,8 @@
 
 use super::{Follower, Leader};
 use crate::{
-    Effects, LogIndex, NodeId, ReadSeq, Ticket,
+    Effects, Envelope, LogIndex, Message, NodeId, ReadSeq, Ticket,
     common::Common,
-    peer::{Message, Packet},
     progress::{Flow, Progress},
     raft::Raft,
     read_index::Requester,
@@ -101,7 +100,7 @@ impl Leader {
             }
             if core::mem::take(&mut pair.is_due) || advances {
                 let msg = Message::Durable { index: pair.announced, read: pair.provisional_read };
-                out.send(Packet { from: common.id, to: *to, term: self.term, msg });
+                out.send(Envelope { from: common.id, to: *to, term: self.term, msg });
             }
         }
     }
@@ -200,7 +199,7 @@ impl Raft {
     /// Lets a follower commit entries and obtain read indexes in one round trip where it and the leader are a quorum, as
     /// with three voters. A follower's commit index may then be ahead of the leader's.
     ///
-    /// Off by default. Enable it only when no member runs a release before 0.5.0, and from then on at every start.
+    /// Off by default. Once a node has enabled it, it must do so at every start.
     pub const fn enable_pair_quorums(&mut self) {
         self.common.has_pair_quorums = true;
     }

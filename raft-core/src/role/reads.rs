@@ -6,9 +6,8 @@
 
 use super::{Leader, Role};
 use crate::{
-    LogIndex, Micros, Reject, Ticket,
+    LogIndex, Message, Micros, Reject, Ticket,
     common::Common,
-    peer::Message,
     progress::Progress,
     raft::Raft,
     read_index::{Requester, WaitingRead},

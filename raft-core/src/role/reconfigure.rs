@@ -17,8 +17,8 @@ use alloc::{collections::BTreeSet, sync::Arc, vec::Vec};
 
 use super::leader::Leader;
 use crate::{
-    Attributes, Body, ChangeError, LogIndex, Membership, MembershipChange, NodeId, Outcome, Reject,
-    Ticket, common::Common, peer::Message, progress::Progress,
+    Attributes, Body, ChangeError, LogIndex, Membership, MembershipChange, Message, NodeId,
+    Outcome, Reject, Ticket, common::Common, progress::Progress,
 };
 
 /// Returns the replication targets: all other nodes of the committed membership and of later ones.

@@ -8,16 +8,15 @@
 //! | a log write | a quorum without the leader has the entries on disk | stop sending, so that the followers elect another leader |
 //! | apply | a voter has applied the entries | transfer leadership to that voter |
 //!
-//! The leader polls a follower's applied index with a [`Message::Applied`], which releases before 0.4.0 ignore.
+//! The leader polls a follower's applied index with a [`Message::Applied`].
 
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 use super::{Role, leader::Leader, resign::Symptom};
 use crate::{
-    Config, LogIndex, Micros, NodeId,
+    Config, LogIndex, Message, Micros, NodeId,
     common::Common,
-    peer::Message,
     progress::{Fetch, Flow, Progress},
     raft::Raft,
 };
@@ -76,7 +75,7 @@ impl ApplyStall {
         let due = match self.reached_at.get(&peer) {
             Some(Some(at)) => outpaced_at(&common.config, self.began_at, *at),
             Some(None) => return false,
-            // An older release. It may be just as slow, but it never transfers leadership back.
+            // It has reported nothing, so it may be just as slow.
             None => self.began_at.after(common.config.persist_stall * ALLOWANCE_MAX),
         };
         due.max(self.retry_at) <= common.now

@@ -8,7 +8,7 @@
 //! retries are random and break no ties. Only pre-votes are affected, so safety does not depend on any of this.
 
 use super::Role;
-use crate::{LogPos, NodeId, Term, VoteKind, peer::Message, raft::Raft};
+use crate::{LogPos, Message, NodeId, Term, VoteKind, raft::Raft};
 
 /// A pre-candidate's standing among the others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

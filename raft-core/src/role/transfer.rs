@@ -11,8 +11,8 @@
 
 use super::{Role, leader::Leader};
 use crate::{
-    LogIndex, LogPos, Micros, NodeId, Outcome, Reject, Ticket, TransferError, VoteKind, Voters,
-    common::Common, peer::Message, raft::Raft,
+    LogIndex, LogPos, Message, Micros, NodeId, Outcome, Reject, Ticket, TransferError, VoteKind,
+    Voters, common::Common, raft::Raft,
 };
 
 /// A transfer in progress.

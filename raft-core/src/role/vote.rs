@@ -12,7 +12,7 @@
 //! Responses wait until the ballot is durable (`outbox.rs`).
 
 use super::{ElectionTimer, Follower, Role};
-use crate::{Ballot, LogPos, NodeId, Term, VoteKind, peer::Message, raft::Raft};
+use crate::{Ballot, LogPos, Message, NodeId, Term, VoteKind, raft::Raft};
 
 impl Raft {
     /// Handles a request for a vote in term `asked` from a candidate whose log ends at `last`.

@@ -312,7 +312,7 @@ impl Checks {
         assert!(envelope.from == id && envelope.to != id, "{id} sends {envelope:?}");
         match &envelope.msg {
             Message::Append { prev, entries, .. } => self.consecutive(*prev, entries),
-            Message::AppendOk { matched, .. } => {
+            Message::AppendOk { matched, .. } | Message::Durable { index: matched, .. } => {
                 let disk = &node.disk;
                 assert!(
                     disk.ballot.term >= envelope.term && disk.log.len() >= at(*matched),
@@ -388,10 +388,16 @@ impl Checks {
                 assert!(known == Some(*base), "{id} offers a snapshot at {base:?}: {known:?}");
             }
             Message::Regressed { had } => {
-                let lost = node.has_lost || nodes[slot(envelope.to)].has_lost;
+                let lost = nodes[slot(envelope.to)].has_lost;
                 assert!(lost, "{id} reports a loss to {} that never happened: {had}", envelope.to);
             }
+            Message::LogEnd { .. } => {
+                assert!(node.has_lost, "{id} reports a loss that never happened")
+            }
             Message::SnapshotUnderWay { .. }
+            | Message::Applied
+            | Message::AppliedReply { .. }
+            | Message::LogEndReply { .. }
             | Message::AppendReject { .. }
             | Message::Vote { kind: VoteKind::Pre, .. }
             | Message::VoteReply { .. }

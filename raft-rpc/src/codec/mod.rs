@@ -17,7 +17,7 @@
 //! 1. No memory is allocated based on a length prefix: the read buffer grows only as bytes arrive.
 //! 2. An incoming length above the limit closes the connection with [`FrameError::TooLong`].
 //! 3. An outgoing message above the limit writes nothing. It fails, and the connection stays usable.
-//! 4. The same applies to a message that is newer than the connection's protocol version.
+//! 4. The same applies to a request that is newer than the connection's protocol version.
 //!
 //! Message semantics, timeouts and reconnection are handled elsewhere.
 
@@ -31,14 +31,13 @@ use std::{
 
 use bytes::{Buf as _, BufMut as _, BytesMut};
 use kv_net::{Io, MemoryGrant, RequestMemory, Reservation, buffers::rewind};
-use kv_types::{CLIENT_FRAME_BYTES, CURRENT_VERSION, Since, decode_budget};
+use kv_types::{CLIENT_FRAME_BYTES, OLDEST_VERSION, decode_budget};
 use postcard::{BufferFull, SerializerError};
 use serde::{Serialize, de::DeserializeOwned};
 use tarpc::{ClientMessage, Request as RpcRequest, Response as RpcResponse, ServerError};
 use tokio_util::codec::{Decoder, Encoder, Framed};
 
-use self::pacing::{PACING_SINCE, Paced};
-use crate::{KvRequest, KvResponse, PeerRequest, PeerResponse};
+use self::pacing::Paced;
 
 /// The largest frame on a peer port unless a single entry needs more, in bytes.
 pub const PEER_FRAME_BYTES: usize = 4 * 1024 * 1024;
@@ -89,6 +88,15 @@ pub fn context_for(timeout: Duration) -> tarpc::context::Context {
     let mut context = tarpc::context::current();
     context.deadline = Instant::now() + timeout.min(LONGEST_TIMEOUT);
     context
+}
+
+/// A request that knows which protocol version it needs. A node closes the connection on a request that it does not know, which
+/// fails all others in flight, so the codec withholds those. A response is never newer than its request.
+pub trait Since {
+    /// Returns the oldest protocol version that has the request.
+    fn since(&self) -> u16 {
+        OLDEST_VERSION
+    }
 }
 
 /// A framing error. [`FrameError::DoesNotFit`] and [`FrameError::TooNew`] affect a single message; the others close the
@@ -151,76 +159,37 @@ where
     framed(io, ClientCodec::new(version, max_frame_bytes))
 }
 
-/// Wraps `io` in a server transport for protocol `version`. `max_frame_bytes` applies in both directions. Large frames
-/// are paced if the dialler paces its own, as nodes do.
+/// Wraps `io` in a server transport. `max_frame_bytes` applies in both directions. Large frames are paced if the dialler paces its
+/// own, as nodes do. So far, all protocol versions are served alike.
 #[must_use]
 pub fn server_transport<Req, Resp>(
     io: Io,
-    version: u16,
+    _version: u16,
     max_frame_bytes: usize,
 ) -> ServerTransport<Req, Resp>
 where
     Req: DeserializeOwned,
-    Resp: Serialize + Since,
+    Resp: Serialize,
 {
-    let is_paced = version >= PACING_SINCE;
-    let io = if is_paced { Box::new(Paced::listener(io, max_frame_bytes)) } else { io };
-    framed(io, ServerCodec::new(version, max_frame_bytes))
-}
-
-/// Like [`server_transport`], for consensus messages. Calls `on_congestion` periodically while messages are late,
-/// although the data ahead of them is arriving.
-#[must_use]
-pub fn raft_server_transport(
-    io: Io,
-    version: u16,
-    max_frame_bytes: usize,
-    on_congestion: impl Fn() + Send + 'static,
-) -> ServerTransport<PeerRequest, PeerResponse> {
-    let io = Paced::listener(io, max_frame_bytes).on_congestion(on_congestion);
-    paced_server_transport(io, version, max_frame_bytes)
+    paced_server_transport(Paced::listener(io, max_frame_bytes), max_frame_bytes)
 }
 
 pub(crate) fn paced_server_transport<Req: DeserializeOwned, Resp>(
     io: Paced,
-    version: u16,
     max_frame_bytes: usize,
 ) -> ServerTransport<Req, Resp> {
-    framed(Box::new(io), ServerCodec::new(version, max_frame_bytes))
+    framed(Box::new(io), ServerCodec::new(max_frame_bytes))
 }
 
-/// Like [`server_transport`], for the client port: a batch of more than 16,384 requests closes the connection.
-#[must_use]
-pub fn kv_server_transport(
-    io: Io,
-    version: u16,
-    max_frame_bytes: usize,
-) -> ServerTransport<KvRequest, KvResponse> {
-    let codec = ServerCodec { is_kv: true, ..ServerCodec::new(version, max_frame_bytes) };
-    framed(io, codec)
-}
-
-/// Like [`kv_server_transport`], but large requests draw on `memory`, which is shared with other connections.
-#[must_use]
-pub fn kv_transport_within(
-    io: Io,
-    version: u16,
-    max_frame_bytes: usize,
-    memory: &RequestMemory,
-) -> ServerTransport<KvRequest, KvResponse> {
-    client_port_transport(io, version, max_frame_bytes, memory)
-}
-
-/// Like [`kv_transport_within`], for either service of the client port.
+/// Like [`server_transport`], for the client port: a batch of more than 16,384 requests closes the connection, and large requests
+/// draw on `memory`, which is shared with other connections.
 pub(crate) fn client_port_transport<Req: DeserializeOwned, Resp>(
     io: Io,
-    version: u16,
     max_frame_bytes: usize,
     memory: &RequestMemory,
 ) -> ServerTransport<Req, Resp> {
     let (io, grant) = memory.connect(io);
-    let codec = ServerCodec::new(version, max_frame_bytes);
-    framed(io, ServerCodec { is_kv: true, grant: Some(grant), ..codec })
+    framed(io, ServerCodec { grant: Some(grant), ..ServerCodec::new(max_frame_bytes) })
 }
 
 fn framed<C>(io: Io, codec: C) -> Framed<Io, C>
@@ -242,12 +211,8 @@ pub struct ClientCodec<Req, Resp> {
 
 /// A codec that decodes requests and encodes responses.
 pub struct ServerCodec<Req, Resp> {
-    /// The negotiated protocol version.
-    version: u16,
     max_frame_bytes: usize,
-    /// Whether the requests are those of a client, whose batch size is limited.
-    is_kv: bool,
-    /// The memory budget that a large request must acquire.
+    /// On the client port, the memory budget that a large request must acquire.
     grant: Option<MemoryGrant>,
     types: PhantomData<fn(Req) -> Resp>,
 }
@@ -261,14 +226,12 @@ impl<Req, Resp> ClientCodec<Req, Resp> {
 }
 
 impl<Req, Resp> ServerCodec<Req, Resp> {
-    /// Creates a codec for protocol `version`, with frames of at most `max_frame_bytes`.
+    /// Creates a codec for frames of at most `max_frame_bytes`.
     #[must_use]
-    pub const fn new(version: u16, max_frame_bytes: usize) -> Self {
-        Self { version, max_frame_bytes, is_kv: false, grant: None, types: PhantomData }
+    pub const fn new(max_frame_bytes: usize) -> Self {
+        Self { max_frame_bytes, grant: None, types: PhantomData }
     }
-}
 
-impl<Req, Resp> ServerCodec<Req, Resp> {
     /// Returns whether reading is paused until memory is available for the current request.
     pub(crate) fn waits_for_room(&self) -> bool {
         self.grant.as_ref().is_some_and(MemoryGrant::is_wanted)
@@ -291,10 +254,7 @@ impl<Req, Resp> fmt::Debug for ClientCodec<Req, Resp> {
 
 impl<Req, Resp> fmt::Debug for ServerCodec<Req, Resp> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ServerCodec")
-            .field("version", &self.version)
-            .field("max_frame_bytes", &self.max_frame_bytes)
-            .finish()
+        f.debug_struct("ServerCodec").field("max_frame_bytes", &self.max_frame_bytes).finish()
     }
 }
 
@@ -355,28 +315,20 @@ impl<Req, Resp: DeserializeOwned> Decoder for ClientCodec<Req, Resp> {
     }
 }
 
-impl<Req, Resp: Serialize + Since> Encoder<RpcResponse<Resp>> for ServerCodec<Req, Resp> {
+impl<Req, Resp: Serialize> Encoder<RpcResponse<Resp>> for ServerCodec<Req, Resp> {
     type Error = FrameError;
 
     fn encode(
         &mut self,
-        mut response: RpcResponse<Resp>,
+        response: RpcResponse<Resp>,
         buffer: &mut BytesMut,
     ) -> Result<(), FrameError> {
-        if self.version < CURRENT_VERSION
-            && let Ok(message) = &mut response.message
-        {
-            message.translate_errors(self.version);
-        }
         match &response.message {
-            Ok(message) => {
-                check_supported(message, self.version)?;
-                write_frame(buffer, self.max_frame_bytes, |out| {
-                    out.put_u8(KIND_RESPONSE);
-                    out.put_u64_le(response.request_id);
-                    Some(message)
-                })
-            }
+            Ok(message) => write_frame(buffer, self.max_frame_bytes, |out| {
+                out.put_u8(KIND_RESPONSE);
+                out.put_u64_le(response.request_id);
+                Some(message)
+            }),
             Err(error) => write_frame(buffer, self.max_frame_bytes, |out| {
                 out.put_u8(KIND_FAILURE);
                 out.put_u64_le(response.request_id);
@@ -407,7 +359,7 @@ impl<Req: DeserializeOwned, Resp> Decoder for ServerCodec<Req, Resp> {
                     length,
                     reason: "it ends inside the time left".to_owned(),
                 })?;
-                if self.is_kv {
+                if self.grant.is_some() {
                     check_batch(body, length)?;
                 }
                 let context = context_for(Duration::from_millis(left_ms.into()));
@@ -425,7 +377,7 @@ impl<Req: DeserializeOwned, Resp> Decoder for ServerCodec<Req, Resp> {
 
 /// Rejects an oversized batch before decoding it, based on the count that precedes its requests.
 fn check_batch(message: &[u8], length: usize) -> Result<(), FrameError> {
-    // Variant 0 of both services is a batch, and so is variant 7 of `NativeRequest`. Malformed input is reported later, by the decoder.
+    // Variants 0 and 7 of `NativeRequest` are batches. Malformed input is reported later, by the decoder.
     let count = match postcard::take_from_bytes::<(u32, u64)>(message) {
         Ok(((0 | 7, count), _requests)) => count,
         Ok(_) | Err(_) => 0,
@@ -437,11 +389,8 @@ fn check_batch(message: &[u8], length: usize) -> Result<(), FrameError> {
     Err(FrameError::Malformed { length, reason })
 }
 
-/// Checks that protocol `version` supports `message`. The newest version supports everything, so it skips the scan.
+/// Checks that protocol `version` supports `message`.
 fn check_supported(message: &impl Since, version: u16) -> Result<(), FrameError> {
-    if version >= CURRENT_VERSION {
-        return Ok(());
-    }
     let since = message.since();
     if since > version { Err(FrameError::TooNew { since, spoken: version }) } else { Ok(()) }
 }
@@ -564,6 +513,7 @@ mod tests {
     use kv_types::{AdminRequest, Request, TimedRequest};
 
     use super::*;
+    use crate::NativeRequest;
 
     #[test]
     fn oversized_batch_is_rejected_before_decoding() {
@@ -571,7 +521,7 @@ mod tests {
             TimedRequest { timeout_ms: 1, request: Request::Admin(AdminRequest::Members) };
         let checked = |count: u64| {
             let batch = vec![request.clone(); usize::try_from(count).unwrap()];
-            let message = postcard::to_vec(&KvRequest::Execute { batch }).unwrap();
+            let message = postcard::to_vec(&NativeRequest::Execute { batch }).unwrap();
             check_batch(&message, message.len()).map_err(|error| error.to_string())
         };
         assert_eq!(checked(BATCH_REQUESTS_MAX), Ok(()));
@@ -580,7 +530,7 @@ mod tests {
             refused.ends_with("a batch of 16385 requests, and at most 16384 are taken"),
             "{refused}"
         );
-        let others = postcard::to_vec(&KvRequest::Status {}).unwrap();
+        let others = postcard::to_vec(&NativeRequest::Status {}).unwrap();
         assert!(check_batch(&others, others.len()).is_ok(), "not a batch");
     }
 }

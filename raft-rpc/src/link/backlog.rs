@@ -5,12 +5,9 @@
 
 use std::collections::VecDeque;
 
-use raft_core::{
-    LogPos, Term,
-    peer::{Message, Packet},
-};
+use raft_core::{Envelope, LogPos, Message, Term};
 
-use super::packet_bytes;
+use super::wire_bytes;
 
 /// The limit on waiting messages. A leader's window stays far below it.
 const MESSAGES_MAX: usize = 4_096;
@@ -24,9 +21,9 @@ struct Span {
 }
 
 impl Span {
-    fn of(packet: &Packet) -> Option<Self> {
-        let Message::Append { prev, entries, .. } = &packet.msg else { return None };
-        Some(Self { term: packet.term, prev: *prev, entries: entries.len() })
+    fn of(envelope: &Envelope) -> Option<Self> {
+        let Message::Append { prev, entries, .. } = &envelope.msg else { return None };
+        Some(Self { term: envelope.term, prev: *prev, entries: entries.len() })
     }
 
     /// Returns whether this append is of no use once `newer` is sent.
@@ -44,7 +41,7 @@ impl Span {
 /// A queue of the messages that [keep their order](Message::is_ordered).
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    waiting: VecDeque<Packet>,
+    waiting: VecDeque<Envelope>,
     /// The appends of the last batch, until it is on its way in full.
     sending: Vec<Span>,
 }
@@ -68,18 +65,18 @@ impl Backlog {
         while self.waiting.pop_front_if(|message| is_past(message.term)).is_some() {}
     }
 
-    pub(super) fn push(&mut self, packet: Packet) {
-        if let Some(new) = Span::of(&packet) {
+    pub(super) fn push(&mut self, envelope: Envelope) {
+        if let Some(new) = Span::of(&envelope) {
             if new.entries > 0 && self.sending.contains(&new) {
                 return;
             }
             self.waiting.retain(|old| !Span::of(old).is_some_and(|old| old.is_superseded_by(new)));
         }
-        self.waiting.push_back(packet);
+        self.waiting.push_back(envelope);
     }
 
     /// Removes the next batch. Call it whenever the previous one is on its way in full.
-    pub(super) fn next_batch(&mut self, bytes_max: usize) -> Option<Vec<Packet>> {
+    pub(super) fn next_batch(&mut self, bytes_max: usize) -> Option<Vec<Envelope>> {
         let batch = next_batch(&mut self.waiting, bytes_max);
         self.sending.clear();
         self.sending.extend(batch.iter().flatten().filter_map(Span::of));
@@ -88,11 +85,14 @@ impl Backlog {
 }
 
 /// Removes as many leading messages as fit in `bytes_max`, but at least one.
-pub(super) fn next_batch(messages: &mut VecDeque<Packet>, bytes_max: usize) -> Option<Vec<Packet>> {
+pub(super) fn next_batch(
+    messages: &mut VecDeque<Envelope>,
+    bytes_max: usize,
+) -> Option<Vec<Envelope>> {
     let mut bytes = 0_usize;
     let mut count = 0_usize;
     for message in messages.iter() {
-        bytes = bytes.saturating_add(packet_bytes(message));
+        bytes = bytes.saturating_add(wire_bytes(message));
         if count > 0 && bytes > bytes_max {
             break;
         }
@@ -107,7 +107,7 @@ mod tests {
 
     use super::*;
 
-    fn append(term: u64, prev: u64, count: u64) -> Packet {
+    fn append(term: u64, prev: u64, count: u64) -> Envelope {
         let (term, node) = (Term(term), NodeId::new(1).unwrap());
         let pos = |index| LogPos { term, index: LogIndex(index) };
         let entries = (1..=count).map(|at| Entry { pos: pos(prev + at), body: Body::Noop });
@@ -119,7 +119,7 @@ mod tests {
             sent_at: Micros(0),
             read: ReadSeq(0),
         };
-        Packet { from: node, to: node, term, msg }
+        Envelope { from: node, to: node, term, msg }
     }
 
     #[test]

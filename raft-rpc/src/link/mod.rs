@@ -14,10 +14,8 @@
 //! 1. Messages reach the peer's queue in the order they were sent, except that all others may overtake the
 //!    [ordered](Message::is_ordered) ones. Within one connection, only redundant or stale appends are lost.
 //! 2. A batch queued for one connection is never sent on a later one.
-//! 3. A message that is too new for the peer's protocol version is dropped, as if the network had lost it. Essential
-//!    messages are gated by a feature level instead, which every member supports.
-//! 4. Each state change is counted and logged once with its reason. A repeated refusal is logged only once.
-//! 5. A connection on which data still moves is never closed for being slow.
+//! 3. Each state change is counted and logged once with its reason. A repeated refusal is logged only once.
+//! 4. A connection on which data still moves is never closed for being slow.
 //!
 //! A link's queue, calls and socket are all served by one task, so a batch costs a single wakeup.
 
@@ -37,10 +35,7 @@ use std::{
 use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use kv_net::{Connector, Io, first_success};
 use kv_types::{Levels, UNNAMED_RELEASE};
-use raft_core::{
-    Envelope, NodeId, Term,
-    peer::{Message, Packet},
-};
+use raft_core::{Envelope, Message, NodeId, Term};
 use tokio::sync::{mpsc, watch};
 
 use self::session::Session;
@@ -158,7 +153,7 @@ pub struct Dropped;
 /// The sending end of a link. Clones share it, and the link's task ends when the last one is dropped.
 #[derive(Clone, Debug)]
 pub struct Link {
-    queue: mpsc::Sender<Vec<Packet>>,
+    queue: mpsc::Sender<Vec<Envelope>>,
     shared: Arc<Shared>,
 }
 
@@ -219,12 +214,6 @@ impl Link {
     /// # Errors
     /// Returns [`Dropped`] if the link is broken or its queue is full.
     pub fn send(&self, batch: Vec<Envelope>) -> Result<(), Dropped> {
-        self.send_packets(batch.into_iter().map(Packet::from).collect())
-    }
-
-    /// Like [`send`](Self::send).
-    #[doc(hidden)]
-    pub fn send_packets(&self, batch: Vec<Packet>) -> Result<(), Dropped> {
         if !self.shared.connected.load(Ordering::Acquire) {
             return Err(Dropped);
         }
@@ -273,7 +262,7 @@ pub struct LinkTask {
     connector: Arc<dyn Connector>,
     owner: Arc<dyn LinkOwner>,
     options: LinkOptions,
-    queue: mpsc::Receiver<Vec<Packet>>,
+    queue: mpsc::Receiver<Vec<Envelope>>,
     shared: Arc<Shared>,
     jitter: Jitter,
 }
@@ -400,7 +389,7 @@ impl LinkTask {
     async fn dial(&self, address: &str, hello: &Hello) -> Result<Dialled, ConnectError> {
         let ours = Hello { purpose: Purpose::Raft, ..hello.clone() };
         let (connector, options) = (&*self.connector, &self.options.connect);
-        let Established { io, server, version, .. } =
+        let Established { io, server, version } =
             connect_unpaced(connector, address, &ours, Some(self.peer), options).await?;
         self.owner.admit(&server).await.map_err(|refused| ConnectError::Handshake {
             address: address.to_owned(),
@@ -426,7 +415,7 @@ impl LinkTask {
         tracing::info!(peer = self.peer.get(), address = %self.address, changes = self.shared.status.borrow().changes, "connected to peer");
 
         let (owner, peer) = (Arc::clone(&self.owner), self.peer);
-        let stream = Paced::dialler(io, version, self.options.connect.max_frame_bytes)
+        let stream = Paced::dialler(io, self.options.connect.max_frame_bytes)
             .on_congestion(move || owner.congested(peer));
         let mut session = Session::new(stream, peer, version, &self.options, &*self.owner);
         kv_runtime::select! {
@@ -464,15 +453,9 @@ enum End {
 /// Returns an upper bound on a message's encoded size, ignoring memberships, which are small.
 #[must_use]
 pub fn wire_bytes(envelope: &Envelope) -> usize {
-    packet_bytes(&envelope.clone().into())
-}
-
-/// Like [`wire_bytes`].
-#[must_use]
-pub fn packet_bytes(packet: &Packet) -> usize {
     /// The size of an append's fields if each takes the longest varint.
     const FIXED_BYTES: usize = 128;
-    let Message::Append { entries, .. } = &packet.msg else { return FIXED_BYTES };
+    let Message::Append { entries, .. } = &envelope.msg else { return FIXED_BYTES };
     FIXED_BYTES + entries.iter().map(raft_core::codec::encoded_len).sum::<usize>()
 }
 

@@ -9,9 +9,7 @@ use std::{
 
 use bytes::BytesMut;
 use futures::StreamExt as _;
-use kv_types::{Since, TYPED_VERSION, legacy};
-use raft_core::{NodeId, peer::Packet};
-use serde::Serialize;
+use raft_core::{Envelope, NodeId};
 use tarpc::{ClientMessage, Request};
 use tokio::{
     sync::mpsc,
@@ -22,18 +20,12 @@ use tokio_util::codec::{Encoder as _, FramedRead};
 use super::{
     End, LinkOptions, LinkOwner,
     backlog::{Backlog, next_batch},
-    packet_bytes,
+    wire_bytes,
 };
-use crate::{
-    ClientCodec, FrameError, PeerResponse, codec::pacing::Paced, context_for,
-    typed::ReplicationRequest,
-};
+use crate::{ClientCodec, PeerRequest, PeerResponse, codec::pacing::Paced, context_for};
 
 /// The limit on a batch of several messages. The peer sees none of them until all have arrived.
 const BATCH_BYTES_MAX: usize = 256 << 10;
-
-/// The slowest rate at which a call may travel to a release that does not acknowledge parts of it: 1 Mbit/s.
-const UNPACED_BYTES_PER_SECOND: u32 = 125_000;
 
 /// A larger call would measure the bandwidth.
 const MEASURED_BYTES_MAX: usize = 32 << 10;
@@ -45,14 +37,12 @@ pub(super) struct Session<'a> {
     options: &'a LinkOptions,
     owner: &'a dyn LinkOwner,
     peer: NodeId,
-    version: u16,
-    /// The response to a call is the same in every version.
-    transport: FramedRead<Paced, ClientCodec<(), PeerResponse>>,
+    transport: FramedRead<Paced, ClientCodec<PeerRequest, PeerResponse>>,
     encoded: BytesMut,
-    urgent: VecDeque<Packet>,
+    urgent: VecDeque<Envelope>,
     backlog: Backlog,
-    /// The id and size of each call without a response.
-    calls: VecDeque<(u64, usize)>,
+    /// The calls without a response.
+    calls: VecDeque<u64>,
     last_call: u64,
     /// The number of calls since the last probe.
     unprobed: usize,
@@ -81,7 +71,6 @@ impl<'a> Session<'a> {
             options,
             owner,
             peer,
-            version,
             transport: FramedRead::new(stream, codec),
             encoded: BytesMut::new(),
             urgent: VecDeque::new(),
@@ -100,7 +89,7 @@ impl<'a> Session<'a> {
     /// Sends the batches of `queue` until the connection ends.
     pub(super) fn poll(
         &mut self,
-        queue: &mut mpsc::Receiver<Vec<Packet>>,
+        queue: &mut mpsc::Receiver<Vec<Envelope>>,
         cx: &mut Context<'_>,
     ) -> Poll<End> {
         loop {
@@ -128,15 +117,12 @@ impl<'a> Session<'a> {
             && !self.backlog.is_full()
     }
 
-    fn take_batches(&mut self, queue: &mut mpsc::Receiver<Vec<Packet>>, cx: &mut Context<'_>) {
+    fn take_batches(&mut self, queue: &mut mpsc::Receiver<Vec<Envelope>>, cx: &mut Context<'_>) {
         while self.accepts_batches()
             && let Poll::Ready(batch) = queue.poll_recv(cx)
         {
             self.is_released = batch.is_none();
             for message in batch.into_iter().flatten() {
-                if !crate::legacy::is_supported(&message, self.version) {
-                    continue;
-                }
                 if message.msg.is_ordered() {
                     self.backlog.push(message);
                 } else {
@@ -152,7 +138,7 @@ impl<'a> Session<'a> {
         if stream.has_bulk() && self.backlog.sending_term().is_some_and(|it| self.owner.is_past(it))
         {
             stream.discard_bulk();
-            self.calls.retain(|(id, _)| *id != self.bulk_call);
+            self.calls.retain(|id| *id != self.bulk_call);
             self.backlog.drop_past(|term| self.owner.is_past(term));
         }
     }
@@ -177,45 +163,34 @@ impl<'a> Session<'a> {
 
     /// Returns the id for a call of `batch`, and whether it is a probe: if a measurement is due, or a third of the window has
     /// been used.
-    fn next_id(&mut self, batch: &[Packet], now: Instant) -> (u64, bool) {
+    fn next_id(&mut self, batch: &[Envelope], now: Instant) -> (u64, bool) {
         (self.last_call, self.unprobed) = (self.last_call + 1, self.unprobed + 1);
-        let is_over = |(id, sent)| {
-            now >= sent + MEASURE_INTERVAL && self.calls.iter().all(|call| call.0 != id)
-        };
+        let is_over = |(id, sent)| now >= sent + MEASURE_INTERVAL && !self.calls.contains(&id);
         let measures = self.measured.is_none_or(is_over)
-            && batch.iter().map(packet_bytes).sum::<usize>() <= MEASURED_BYTES_MAX;
+            && batch.iter().map(wire_bytes).sum::<usize>() <= MEASURED_BYTES_MAX;
         let is_probe = measures || self.unprobed >= self.options.in_flight_max / 3;
-        if !is_probe || self.version < legacy::PROBES_SINCE {
-            return (self.last_call, false);
+        if is_probe {
+            self.unprobed = 0;
         }
-        let is_typed = self.version >= TYPED_VERSION;
-        let id = if is_typed { self.last_call } else { legacy::probe_id(self.last_call) };
-        self.unprobed = 0;
         if measures {
-            self.measured = Some((id, now));
+            self.measured = Some((self.last_call, now));
         }
-        (id, true)
-    }
-
-    fn encode(&mut self, id: u64, message: impl Serialize + Since) -> Result<(), FrameError> {
-        let request = Request { context: context_for(self.options.answer_timeout), id, message };
-        ClientCodec::<_, ()>::new(self.version, self.options.connect.max_frame_bytes)
-            .encode(ClientMessage::Request(request), &mut self.encoded)
+        (self.last_call, is_probe)
     }
 
     /// Records a call, and returns its id and its frame.
-    fn call(&mut self, batch: Vec<Packet>) -> Result<(u64, BytesMut), String> {
+    fn call(&mut self, batch: Vec<Envelope>) -> Result<(u64, BytesMut), String> {
         let now = Instant::now();
         let (id, is_probe) = self.next_id(&batch, now);
-        let encoded = match self.version {
-            TYPED_VERSION.. => self.encode(id, ReplicationRequest::Deliver { batch, is_probe }),
-            _ => self.encode(id, crate::legacy::deliver(batch)),
-        };
+        let context = context_for(self.options.answer_timeout);
+        let request = Request { context, id, message: PeerRequest::Deliver { batch, is_probe } };
+        let encoded =
+            self.transport.decoder_mut().encode(ClientMessage::Request(request), &mut self.encoded);
         encoded.map_err(|error| error.to_string())?;
         if self.calls.is_empty() {
             self.waiting_since = now;
         }
-        self.calls.push_back((id, self.encoded.len()));
+        self.calls.push_back(id);
         let is_large = self.encoded.len() > BATCH_BYTES_MAX;
         Ok((id, if is_large { std::mem::take(&mut self.encoded) } else { self.encoded.split() }))
     }
@@ -225,7 +200,7 @@ impl<'a> Session<'a> {
             let response = response.ok_or("closed by the peer")?;
             let response = response.map_err(|error| error.to_string())?;
             response.message.map_err(|error| error.to_string())?;
-            if let Some(at) = self.calls.iter().position(|(id, _)| *id == response.request_id) {
+            if let Some(at) = self.calls.iter().position(|id| *id == response.request_id) {
                 self.calls.remove(at);
             }
             if let Some((_, sent)) = self.measured.filter(|(id, _)| *id == response.request_id) {
@@ -239,18 +214,13 @@ impl<'a> Session<'a> {
     fn poll_timeout(&mut self, cx: &mut Context<'_>) -> Poll<End> {
         let stream = self.transport.get_ref();
         while self.timer.as_mut().poll(cx).is_ready() {
-            let mut timeout = self.options.answer_timeout;
-            if !stream.is_paced() {
-                let largest = self.calls.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0);
-                timeout += Duration::from_secs(largest as u64) / UNPACED_BYTES_PER_SECOND;
-            }
+            let timeout = self.options.answer_timeout;
             let (now, due) = (Instant::now(), self.waiting_since.max(stream.read_at()) + timeout);
             if due <= now {
                 let reason = format!("no answer within {} ms", timeout.as_millis());
                 return Poll::Ready(End::Broken(reason));
             }
-            // The timeout shrinks when a large call completes.
-            self.timer.as_mut().reset(due.min(now + self.options.answer_timeout));
+            self.timer.as_mut().reset(due);
         }
         Poll::Pending
     }

@@ -1,6 +1,6 @@
 //! Samples of user and role messages.
 
-use raft_rpc::*;
+use kv_types::*;
 
 use super::bytes;
 

@@ -1,6 +1,6 @@
 //! The requests of backups, and their response.
 
-use raft_rpc::*;
+use kv_types::*;
 
 const INCARNATION: Incarnation = Incarnation {
     id: IncarnationId(1),

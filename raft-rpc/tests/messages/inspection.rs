@@ -1,5 +1,6 @@
 //! Samples of a node's description, and of relayed statuses.
 
+use kv_types::*;
 use raft_rpc::*;
 
 use super::{Samples, Side, status};
@@ -30,10 +31,10 @@ pub(super) fn description() -> NodeDescription {
         member_names: vec![(2, "kv-1".to_owned())],
         backup_unix_ms: 1_772_356_200_123,
         stuck_members: vec![4],
-        tls: kv_types::TlsReport {
-            own: vec![kv_types::OwnCertificate { issuer: "0a".into(), trusted: vec!["0b".into()] }],
+        tls: TlsReport {
+            own: vec![OwnCertificate { issuer: "0a".into(), trusted: vec!["0b".into()] }],
             expires: Some(1_900_000_000),
-            clients: vec![kv_types::CertifiedClient {
+            clients: vec![CertifiedClient {
                 name: "ci".into(),
                 address: "10.0.0.9".into(),
                 issuer: "0b".into(),
@@ -41,13 +42,13 @@ pub(super) fn description() -> NodeDescription {
             }],
             client_expiries: vec![1_850_000_000],
         },
-        denials: vec![kv_types::Denial {
+        denials: vec![Denial {
             user: "ci".into(),
-            lacks: kv_types::Lacking::Permission(Permission::Operate),
+            lacks: Lacking::Permission(Permission::Operate),
             count: 2,
             own_role: Some("builds".into()),
         }],
-        protection: kv_types::Protection { awaits_auth: true, ..Default::default() },
+        protection: Protection { awaits_auth: true, ..Default::default() },
         superseded_members: vec![5],
         switching: Some([vec![1], vec![2]]),
         priority: 3,
@@ -82,9 +83,9 @@ pub(super) fn add_samples(samples: &mut Samples) {
         ("forward, lease", AdminRequest::Lease { lease: 7 }),
     ] {
         samples.request(
-            Side::ForwardRequest,
+            Side::LeaderRequest,
             name,
-            ForwardRequest::Administer { timeout_ms: 900, request },
+            LeaderRequest::Administer { timeout_ms: 900, request },
         );
     }
     let report = SelfReport {
@@ -98,8 +99,9 @@ pub(super) fn add_samples(samples: &mut Samples) {
         ("misaddressed", Inspection::Misaddressed("moved".to_owned())),
         ("unreachable", Inspection::Unreachable("refused".to_owned())),
     ] {
-        let response =
-            KvResponse::Execute(vec![Ok(Response::Admin(AdminResponse::Inspected(inspection)))]);
-        samples.response(Side::KvResponse, &format!("kv answer, inspected, {name}"), response);
+        let response = NativeResponse::Execute(vec![Ok(Response::Admin(
+            AdminResponse::Inspected(inspection),
+        ))]);
+        samples.response(Side::NativeResponse, &format!("kv answer, inspected, {name}"), response);
     }
 }

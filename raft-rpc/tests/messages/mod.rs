@@ -1,4 +1,4 @@
-//! A sample of every message, with the protocol version that introduced it. Field values are distinct, so that swapped
+//! A sample of every message. Field values are distinct, so that swapped
 //! fields are detected. Shared by the golden and mutation tests.
 
 mod access;
@@ -10,6 +10,7 @@ mod space;
 mod transactions;
 
 use bytes::{Bytes, BytesMut};
+use kv_types::*;
 use raft_core::{Envelope, LogIndex, LogPos, NodeId, Term};
 use raft_rpc::*;
 use serde::{Serialize, de::DeserializeOwned};
@@ -25,12 +26,12 @@ pub(crate) const LIMIT: usize = 1024 * 1024;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Side {
     Hello,
-    KvRequest,
-    KvResponse,
+    NativeRequest,
+    NativeResponse,
     PeerRequest,
     PeerResponse,
-    ForwardRequest,
-    ForwardResponse,
+    LeaderRequest,
+    LeaderResponse,
     SnapshotsRequest,
     SnapshotsResponse,
     RepairsRequest,
@@ -41,25 +42,23 @@ pub(crate) enum Side {
 pub(crate) struct Sample {
     pub(crate) name: String,
     pub(crate) side: Side,
-    /// The protocol version that introduced it.
-    pub(crate) since: u16,
     pub(crate) bytes: Vec<u8>,
 }
 
-/// Decodes one frame and re-encodes it for protocol `version`. Returns `Ok(None)` if the frame is incomplete.
-pub(crate) fn rewrite(side: Side, bytes: &[u8], version: u16) -> Result<Option<Vec<u8>>, String> {
+/// Decodes one frame and re-encodes it. Returns `Ok(None)` if the frame is incomplete.
+pub(crate) fn rewrite(side: Side, bytes: &[u8]) -> Result<Option<Vec<u8>>, String> {
     match side {
         Side::Hello => rewrite_hello(bytes),
-        Side::KvRequest => rewrite_request::<KvRequest>(bytes, version),
-        Side::PeerRequest => rewrite_request::<PeerRequest>(bytes, version),
-        Side::ForwardRequest => rewrite_request::<ForwardRequest>(bytes, version),
-        Side::SnapshotsRequest => rewrite_request::<SnapshotsRequest>(bytes, version),
-        Side::KvResponse => rewrite_response::<KvResponse>(bytes, version),
-        Side::PeerResponse => rewrite_response::<PeerResponse>(bytes, version),
-        Side::ForwardResponse => rewrite_response::<ForwardResponse>(bytes, version),
-        Side::SnapshotsResponse => rewrite_response::<SnapshotsResponse>(bytes, version),
-        Side::RepairsRequest => rewrite_request::<RepairsRequest>(bytes, version),
-        Side::RepairsResponse => rewrite_response::<RepairsResponse>(bytes, version),
+        Side::NativeRequest => rewrite_request::<NativeRequest>(bytes),
+        Side::PeerRequest => rewrite_request::<PeerRequest>(bytes),
+        Side::LeaderRequest => rewrite_request::<LeaderRequest>(bytes),
+        Side::SnapshotsRequest => rewrite_request::<SnapshotsRequest>(bytes),
+        Side::NativeResponse => rewrite_response::<NativeResponse>(bytes),
+        Side::PeerResponse => rewrite_response::<PeerResponse>(bytes),
+        Side::LeaderResponse => rewrite_response::<LeaderResponse>(bytes),
+        Side::SnapshotsResponse => rewrite_response::<SnapshotsResponse>(bytes),
+        Side::RepairsRequest => rewrite_request::<RepairsRequest>(bytes),
+        Side::RepairsResponse => rewrite_response::<RepairsResponse>(bytes),
     }
 }
 
@@ -75,18 +74,16 @@ fn rewrite_hello(bytes: &[u8]) -> Result<Option<Vec<u8>>, String> {
 
 fn rewrite_request<Req: Since + Serialize + DeserializeOwned>(
     bytes: &[u8],
-    version: u16,
 ) -> Result<Option<Vec<u8>>, String> {
-    let reader = ServerCodec::<Req, PeerResponse>::new(version, LIMIT);
-    rewrite_by(reader, ClientCodec::<Req, PeerResponse>::new(version, LIMIT), bytes)
+    let reader = ServerCodec::<Req, PeerResponse>::new(LIMIT);
+    rewrite_by(reader, ClientCodec::<Req, PeerResponse>::new(NEWEST_VERSION, LIMIT), bytes)
 }
 
-fn rewrite_response<Resp: Since + Serialize + DeserializeOwned>(
+fn rewrite_response<Resp: Serialize + DeserializeOwned>(
     bytes: &[u8],
-    version: u16,
 ) -> Result<Option<Vec<u8>>, String> {
-    let reader = ClientCodec::<PeerRequest, Resp>::new(version, LIMIT);
-    rewrite_by(reader, ServerCodec::<PeerRequest, Resp>::new(version, LIMIT), bytes)
+    let reader = ClientCodec::<PeerRequest, Resp>::new(NEWEST_VERSION, LIMIT);
+    rewrite_by(reader, ServerCodec::<PeerRequest, Resp>::new(LIMIT), bytes)
 }
 
 fn rewrite_by<R, W>(mut reader: R, mut writer: W, bytes: &[u8]) -> Result<Option<Vec<u8>>, String>
@@ -113,7 +110,7 @@ pub(crate) fn samples() -> Vec<Sample> {
             release: UNNAMED_RELEASE.to_owned(),
             ..hello.clone()
         };
-        samples.hello(&name, 6, &from_0_1_0);
+        samples.hello(&name, &from_0_1_0);
     }
     let levels = Some(Levels { lowest: 1, highest: 3, in_force: 2 });
     let refusal = Some(Refusal::Version { found: 7, supported: 8 });
@@ -123,14 +120,14 @@ pub(crate) fn samples() -> Vec<Sample> {
         ("hello with levels", Hello { levels, ..node_hello() }),
         ("hello with refusal and advice", Hello { refusal, advice, ..node_hello() }),
     ] {
-        samples.hello(name, 7, &hello);
+        samples.hello(name, &hello);
     }
     for (name, request) in kv_requests() {
         let batch = vec![TimedRequest { timeout_ms: 4_000, request }];
         samples.request(
-            Side::KvRequest,
+            Side::NativeRequest,
             &format!("kv execute, {name}"),
-            KvRequest::Execute { batch },
+            NativeRequest::Execute { batch },
         );
     }
     for (at, change) in access::changes().into_iter().enumerate() {
@@ -138,34 +135,42 @@ pub(crate) fn samples() -> Vec<Sample> {
         let request = Request::Write(WriteRequest { tag: None, operation });
         let batch = vec![TimedRequest { timeout_ms: 4_000, request }];
         let name = format!("kv execute, change {at} of access");
-        samples.request(Side::KvRequest, &name, KvRequest::Execute { batch });
+        samples.request(Side::NativeRequest, &name, NativeRequest::Execute { batch });
     }
-    samples.request(Side::KvRequest, "kv status", KvRequest::Status {});
-    samples.request(Side::KvRequest, "kv ping", KvRequest::Ping {});
-    samples.request(Side::KvRequest, "kv describe", KvRequest::Describe {});
+    samples.request(Side::NativeRequest, "kv status", NativeRequest::Status {});
+    samples.request(Side::NativeRequest, "kv ping", NativeRequest::Ping {});
+    samples.request(Side::NativeRequest, "kv describe", NativeRequest::Describe {});
     let (user, secret, token) = ("ci".to_owned(), "secret".to_owned(), "token".to_owned());
     let login = Growing(Login { user: user.clone(), secret, token: token.clone() });
-    samples.request(Side::KvRequest, "kv login", KvRequest::Login { login });
-    samples.request(Side::KvRequest, "kv metrics", KvRequest::Metrics { open_metrics: true });
+    samples.request(Side::NativeRequest, "kv login", NativeRequest::Login { login });
+    samples.request(
+        Side::NativeRequest,
+        "kv metrics",
+        NativeRequest::Metrics { open_metrics: true },
+    );
     let logged_in = Growing(LoggedIn { user, token, expires_in_ms: 3_600_000 });
-    samples.response(Side::KvResponse, "kv answer, login", KvResponse::Login(Ok(logged_in)));
-    let metrics = KvResponse::Metrics(Ok("up 1".to_owned()));
-    samples.response(Side::KvResponse, "kv answer, metrics", metrics);
-    samples.cancel::<KvRequest>(Side::KvRequest, "kv cancel");
+    samples.response(
+        Side::NativeResponse,
+        "kv answer, login",
+        NativeResponse::Login(Ok(logged_in)),
+    );
+    let metrics = NativeResponse::Metrics(Ok("up 1".to_owned()));
+    samples.response(Side::NativeResponse, "kv answer, metrics", metrics);
+    samples.cancel::<NativeRequest>(Side::NativeRequest, "kv cancel");
 
     for (name, answer) in responses() {
         samples.response(
-            Side::KvResponse,
+            Side::NativeResponse,
             &format!("kv answer, {name}"),
-            KvResponse::Execute(vec![answer]),
+            NativeResponse::Execute(vec![answer]),
         );
     }
-    samples.response(Side::KvResponse, "kv answer, status", KvResponse::Status(status()));
-    samples.response(Side::KvResponse, "kv answer, ping", KvResponse::Ping(()));
-    let description = KvResponse::Describe(Growing(inspection::description()));
-    samples.response(Side::KvResponse, "kv answer, description", description);
+    samples.response(Side::NativeResponse, "kv answer, status", NativeResponse::Status(status()));
+    samples.response(Side::NativeResponse, "kv answer, ping", NativeResponse::Ping(()));
+    let description = NativeResponse::Describe(Growing(inspection::description()));
+    samples.response(Side::NativeResponse, "kv answer, description", description);
     inspection::add_samples(&mut samples);
-    samples.failure::<KvResponse>(Side::KvResponse, "kv failure");
+    samples.failure::<NativeResponse>(Side::NativeResponse, "kv failure");
 
     for (name, msg) in peer::messages() {
         let envelope = Envelope { from: node(2), to: node(3), term: Term(7), msg };
@@ -173,44 +178,20 @@ pub(crate) fn samples() -> Vec<Sample> {
         samples.request(
             Side::PeerRequest,
             &format!("peer deliver, {name}"),
-            PeerRequest::Deliver { batch },
+            PeerRequest::Deliver { batch, is_probe: false },
         );
     }
-    samples.response(Side::PeerResponse, "peer answer", PeerResponse::Deliver(()));
+    samples.response(Side::PeerResponse, "peer answer", PeerResponse::Delivered);
 
-    let command = ForwardedCommand {
-        timeout_ms: 900,
-        command: Bytes::from_static(b"command"),
-        return_previous: true,
-    };
-    samples.request(
-        Side::ForwardRequest,
-        "forward",
-        ForwardRequest::Forward { batch: vec![command] },
-    );
     let request = AdminRequest::TransferLeader { from: Some(2), to: Some(3) };
     samples.request(
-        Side::ForwardRequest,
+        Side::LeaderRequest,
         "administer",
-        ForwardRequest::Administer { timeout_ms: 900, request },
+        LeaderRequest::Administer { timeout_ms: 900, request },
     );
-    let request = AdminRequest::RaiseLevel { to: 2 };
-    samples.request(
-        Side::ForwardRequest,
-        "administer, raise level",
-        ForwardRequest::Administer { timeout_ms: 900, request },
-    );
-    let written = Ok(Response::Written { revision: 9, previous: None });
-    samples.response(
-        Side::ForwardResponse,
-        "forward answer",
-        ForwardResponse::Forward(vec![written, Err(WireError::NoLeader { node: 3 })]),
-    );
-    samples.response(
-        Side::ForwardResponse,
-        "administer answer",
-        ForwardResponse::Administer(Err(WireError::NoLeader { node: 3 })),
-    );
+    let written = Ok(Response::Written { revision: 9, previous: None }.into());
+    let response = LeaderResponse::Write(vec![written, Err(Fault::NoLeader { node: 3 })]);
+    samples.response(Side::LeaderResponse, "forward answer", response);
     for (name, ask) in snapshot_requests() {
         let request = SnapshotsRequest::Fetch { ask };
         samples.request(Side::SnapshotsRequest, &format!("snapshot {name}"), request);
@@ -255,54 +236,62 @@ fn snapshot_responses() -> Vec<(&'static str, Result<SnapshotPart, SnapshotRefus
 struct Samples(Vec<Sample>);
 
 impl Samples {
-    fn push(&mut self, side: Side, name: &str, since: u16, mut bytes: Vec<u8>) {
+    fn push(&mut self, side: Side, name: &str, mut bytes: Vec<u8>) {
         // The time left, which follows length, kind and id, depends on the clock. Replace it with a constant.
         if bytes.get(4) == Some(&1) {
             bytes[13..17].copy_from_slice(&5_000_u32.to_le_bytes());
         }
-        self.0.push(Sample { name: name.to_owned(), side, since, bytes });
+        self.0.push(Sample { name: name.to_owned(), side, bytes });
     }
 
-    fn hello(&mut self, name: &str, since: u16, hello: &Hello) {
-        self.push(Side::Hello, name, since, hello.encode());
+    fn hello(&mut self, name: &str, hello: &Hello) {
+        self.push(Side::Hello, name, hello.encode());
     }
 
     fn request<Req: Since + Serialize>(&mut self, side: Side, name: &str, message: Req) {
         let context = context_for(std::time::Duration::from_secs(5));
-        let since = message.since();
         let request = ClientMessage::Request(RpcRequest { context, id: 0x0102_0304, message });
-        self.frame(side, name, since, ClientCodec::<Req, PeerResponse>::new(since, LIMIT), request);
+        self.frame(
+            side,
+            name,
+            ClientCodec::<Req, PeerResponse>::new(OLDEST_VERSION, LIMIT),
+            request,
+        );
     }
 
     fn cancel<Req: Since + Serialize>(&mut self, side: Side, name: &str) {
         let trace_context = tarpc::trace::Context::default();
         let cancel = ClientMessage::Cancel { trace_context, request_id: 0x0506 };
-        self.frame(side, name, 6, ClientCodec::<Req, PeerResponse>::new(6, LIMIT), cancel);
+        self.frame(
+            side,
+            name,
+            ClientCodec::<Req, PeerResponse>::new(OLDEST_VERSION, LIMIT),
+            cancel,
+        );
     }
 
-    fn response<Resp: Since + Serialize>(&mut self, side: Side, name: &str, message: Resp) {
-        let since = message.since();
+    fn response<Resp: Serialize>(&mut self, side: Side, name: &str, message: Resp) {
         let response = RpcResponse { request_id: 0x0102_0304, message: Ok(message) };
-        self.frame(side, name, since, ServerCodec::<(), Resp>::new(since, LIMIT), response);
+        self.frame(side, name, ServerCodec::<(), Resp>::new(LIMIT), response);
     }
 
-    fn failure<Resp: Since + Serialize>(&mut self, side: Side, name: &str) {
+    fn failure<Resp: Serialize>(&mut self, side: Side, name: &str) {
         let error = ServerError::new(std::io::ErrorKind::Other, "too much".to_owned());
         let response = RpcResponse { request_id: 0x0102_0304, message: Err(error) };
-        self.frame(side, name, 6, ServerCodec::<(), Resp>::new(6, LIMIT), response);
+        self.frame(side, name, ServerCodec::<(), Resp>::new(LIMIT), response);
     }
 
     fn frame<M, C: Encoder<M, Error = FrameError>>(
         &mut self,
         side: Side,
         name: &str,
-        since: u16,
+
         mut codec: C,
         message: M,
     ) {
         let mut out = BytesMut::new();
         codec.encode(message, &mut out).expect("a small message fits");
-        self.push(side, name, since, out.to_vec());
+        self.push(side, name, out.to_vec());
     }
 }
 
@@ -331,7 +320,7 @@ pub(crate) fn refusals() -> Vec<Refusal> {
     ]
 }
 
-/// Returns the handshake messages of version 6.
+/// Returns the handshake messages.
 pub(crate) fn hellos() -> Vec<(String, Hello)> {
     let client = Hello { release: "0.2.0".to_owned(), ..Hello::of_client(None) };
     let mut all = vec![("hello of a client".to_owned(), client)];
@@ -508,7 +497,7 @@ fn changes() -> Vec<MemberChange> {
     ]
 }
 
-fn responses() -> Vec<(&'static str, Result<Response, WireError>)> {
+fn responses() -> Vec<(&'static str, Result<Response, Fault>)> {
     vec![
         ("session", Ok(Response::Session { id: 300 })),
         ("written", Ok(Response::Written { revision: 6, previous: Some(key_value()) })),
@@ -560,22 +549,22 @@ fn responses() -> Vec<(&'static str, Result<Response, WireError>)> {
         ),
         (
             "not leader",
-            Err(WireError::NotLeader {
+            Err(Fault::NotLeader {
                 node: 2,
                 hint: Some(1),
                 hint_addr: Some("127.0.0.1:3331".to_owned()),
             }),
         ),
-        ("no leader", Err(WireError::NoLeader { node: 2 })),
-        ("overloaded", Err(WireError::Overloaded { node: 2, retry_after_ms: 50 })),
-        ("timeout", Err(WireError::Timeout { node: 2 })),
+        ("no leader", Err(Fault::NoLeader { node: 2 })),
+        ("overloaded", Err(Fault::Overloaded { node: 2, retry_after_ms: 50 })),
+        ("timeout", Err(Fault::Timeout { node: 2 })),
         (
             "outcome unknown",
-            Err(WireError::OutcomeUnknown { node: 2, reason: "connection lost".to_owned() }),
+            Err(Fault::OutcomeUnknown { node: 2, reason: "connection lost".to_owned() }),
         ),
         (
             "too large",
-            Err(WireError::TooLarge {
+            Err(Fault::TooLarge {
                 node: 2,
                 what: "value".to_owned(),
                 size: 5_452_595,
@@ -583,34 +572,34 @@ fn responses() -> Vec<(&'static str, Result<Response, WireError>)> {
                 setting: "limits.value".to_owned(),
             }),
         ),
-        ("bad input", Err(WireError::BadInput { reason: "a key is empty".to_owned() })),
-        ("compacted", Err(WireError::Compacted { requested: 812, oldest: 40_211 })),
-        ("future revision", Err(WireError::FutureRevision { node: 2, requested: 9, current: 8 })),
-        ("session expired", Err(WireError::SessionExpired { session: 300 })),
+        ("bad input", Err(Fault::BadInput { reason: "a key is empty".to_owned() })),
+        ("compacted", Err(Fault::Compacted { requested: 812, oldest: 40_211 })),
+        ("future revision", Err(Fault::FutureRevision { node: 2, requested: 9, current: 8 })),
+        ("session expired", Err(Fault::SessionExpired { session: 300 })),
         (
             "bad sequence",
-            Err(WireError::BadSequence {
+            Err(Fault::BadSequence {
                 session: 300,
                 sequence: 4,
                 reason: "acknowledged before".to_owned(),
             }),
         ),
-        ("too stale", Err(WireError::TooStale { node: 2, age_ms: 900, max_age_ms: 500 })),
-        ("shutting down", Err(WireError::ShuttingDown { node: 2 })),
-        ("storage", Err(WireError::Storage { node: 2, reason: "no space".to_owned() })),
+        ("too stale", Err(Fault::TooStale { node: 2, age_ms: 900, max_age_ms: 500 })),
+        ("shutting down", Err(Fault::ShuttingDown { node: 2 })),
+        ("storage", Err(Fault::Storage { node: 2, reason: "no space".to_owned() })),
         (
             "change refused",
-            Err(WireError::ChangeRefused {
+            Err(Fault::ChangeRefused {
                 node: 2,
-                reason: "node 9 is no member".to_owned(),
+                reason: "node 9 is no member".to_owned().into(),
                 retry_after_ms: 50,
             }),
         ),
-        ("lease not found", Err(WireError::LeaseNotFound { lease: 300 })),
+        ("lease not found", Err(Fault::LeaseNotFound { lease: 300 })),
         ("level raised", Ok(Response::Admin(AdminResponse::LevelRaised { level: 2 }))),
         (
             "unsupported",
-            Err(WireError::Unsupported {
+            Err(Fault::Unsupported {
                 node: 2,
                 reason: "node 1 is too old".to_owned(),
                 advice: "install release 0.2.0 or newer on it".to_owned(),
@@ -618,7 +607,7 @@ fn responses() -> Vec<(&'static str, Result<Response, WireError>)> {
         ),
         (
             "denied",
-            Err(WireError::Denied {
+            Err(Fault::Denied {
                 node: 2,
                 reason: "ci may not write b".to_owned(),
                 advice: "it may write a".to_owned(),
@@ -626,9 +615,9 @@ fn responses() -> Vec<(&'static str, Result<Response, WireError>)> {
         ),
         (
             "login refused",
-            Err(WireError::LoginRefused {
+            Err(Fault::LoginRefused {
                 node: 2,
-                reason: "the password is wrong".to_owned(),
+                reason: "the password is wrong".into(),
                 retry_after_ms: 1_000,
             }),
         ),
@@ -651,7 +640,7 @@ fn responses() -> Vec<(&'static str, Result<Response, WireError>)> {
             })),
         ),
         ("access backup", Ok(Response::Admin(AdminResponse::AccessBackup(access::backup())))),
-        ("no space", Err(WireError::NoSpace { node: 2, free: 4_096, needed: 268_435_456 })),
+        ("no space", Err(Fault::DiskFull { node: 2, free: 4_096, needed: 268_435_456 })),
     ]
 }
 

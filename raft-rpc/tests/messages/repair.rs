@@ -1,7 +1,8 @@
 //! Samples of the repair protocol.
 
+use kv_types::{RepairRequest, RepairResponse};
 use raft_core::{LogIndex, LogPos, Term};
-use raft_rpc::{RepairRequest, RepairResponse, RepairsRequest, RepairsResponse};
+use raft_rpc::{RepairsRequest, RepairsResponse};
 
 use super::{Samples, Side, bytes};
 

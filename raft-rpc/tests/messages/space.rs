@@ -1,6 +1,6 @@
 //! The request for the space by prefix, and its response.
 
-use raft_rpc::*;
+use kv_types::*;
 
 pub(super) fn request() -> Request {
     let (prefix, from, consistency) = ("app/".into(), "app/b".into(), Consistency::Linearizable);

@@ -1,14 +1,16 @@
 //! The benchmark's requests, over each store's own protocol.
 
 use bytes::Bytes;
+use etcd_wire::{
+    client::Channel,
+    messages::{
+        Operation, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+        TxnResponse,
+    },
+};
 use kv_client::{Client, DEFAULT_TIMEOUT, between};
 use lsm_store::bench::Outcome;
 use prost::Message;
-use raft_rpc::etcd::client::Channel;
-use raft_rpc::etcd::messages::{
-    Operation, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest,
-    TxnResponse,
-};
 use tokio::time::timeout;
 
 /// A connection to one of the clusters. Clones share the connection.

@@ -4,10 +4,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use etcd_wire::{client::Channel, messages::StatusResponse};
 use kv_server::cli::probe::wait_until;
 use lsm_store::bench::Outcome;
-use raft_rpc::etcd::client::Channel;
-use raft_rpc::etcd::messages::StatusResponse;
 use tempfile::TempDir;
 use tests::cluster::free_ports;
 use tests::process::Process;

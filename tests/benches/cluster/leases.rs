@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use etcd_wire::messages::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseRequest,
+};
 use futures::channel::mpsc;
 use futures::{SinkExt as _, StreamExt as _, TryStreamExt as _, stream};
 use lsm_store::bench::Outcome;
-use raft_rpc::etcd::messages::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseRequest,
-};
 use tests::cluster::Cluster;
 use tests::programs;
 use tokio::task::JoinSet;

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use etcd_wire::messages::{RangeRequest, RangeResponse};
 use lsm_store::bench::Outcome;
-use raft_rpc::etcd::messages::{RangeRequest, RangeResponse};
 
 use crate::connection::call;
 use crate::etcd::{Etcd, client};

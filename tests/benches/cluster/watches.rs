@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use etcd_wire::{
+    client::Answers,
+    messages::{
+        PutRequest, PutResponse, WatchCreateRequest, WatchRequest, WatchResponse, Watching,
+    },
+};
 use futures::{StreamExt as _, stream};
 use lsm_store::bench::Outcome;
-use raft_rpc::etcd::client::Answers;
-use raft_rpc::etcd::messages::{
-    PutRequest, PutResponse, WatchCreateRequest, WatchRequest, WatchResponse, Watching,
-};
 use tests::cluster::Cluster;
 use tests::programs;
 use tokio::task::JoinSet;

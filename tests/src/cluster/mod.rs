@@ -20,8 +20,8 @@ use std::{
 
 use kv_client::Client;
 use kv_server::cli::{probe::Probe, scenario::Nodes};
+use kv_types::{NodeStatus, Role};
 use raft_core::NodeId;
-use raft_rpc::{NodeStatus, Role};
 use tempfile::TempDir;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},

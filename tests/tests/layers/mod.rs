@@ -23,10 +23,7 @@ const CYCLES: [(&str, &str); 6] = [
     // The parts of one exchange.
     ("raft-rpc", "extension handshake refusal"),
     // `Request` and `Response` contain the messages, which contain keys and operations.
-    (
-        "crates/kv-types",
-        "access admin backup change_log error inspection kv ordered since space transaction",
-    ),
+    ("crates/kv-types", "access admin backup change_log inspection kv ordered space transaction"),
     // `Client` creates the handles, and each of them holds a client.
     ("crates/kv-client-core", "admin builder client coordination kv"),
     // The simulated clients run workloads, which draw from the simulation's generator.

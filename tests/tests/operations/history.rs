@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use raft_rpc::etcd::messages::ResponseHeader;
+use etcd_wire::messages::ResponseHeader;
 
 /// The highest counters that the responses of one cluster have had.
 #[derive(Clone, Copy, Debug, Default)]

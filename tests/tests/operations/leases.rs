@@ -2,14 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_client::Client;
-use raft_rpc::etcd::{
+use etcd_wire::{
     client::Channel,
     messages::{
         HeaderResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse,
         LeaseRequest, RangeRequest, RangeResponse,
     },
 };
+use kv_client::Client;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::{

@@ -2,13 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_client::Client;
-use parking_lot::Mutex;
-use prost::Message;
-use raft_rpc::etcd::{
+use etcd_wire::{
     client::Channel,
     messages::{PutRequest, PutResponse, ResponseHeader},
 };
+use kv_client::Client;
+use parking_lot::Mutex;
+use prost::Message;
 use tokio::{
     sync::{RwLock, RwLockReadGuard, RwLockWriteGuard},
     time::{MissedTickBehavior, interval, timeout},

@@ -10,7 +10,7 @@ use std::{
 };
 
 use kv_server::cli::probe::Probe;
-use raft_rpc::NodeStatus;
+use kv_types::NodeStatus;
 use tests::{
     network::{self, Link, Network, Relay},
     process::Process,

@@ -7,15 +7,12 @@ use std::{
     time::Duration,
 };
 
-use kv_client::{Client, Credentials, Permission, Secret, prefix, tls::TlsConnector};
-use raft_rpc::{
-    Connector as _,
-    etcd::{
-        client::Channel,
-        messages::{AuthenticateRequest, AuthenticateResponse},
-    },
-    tls::Authority,
+use etcd_wire::{
+    client::Channel,
+    messages::{AuthenticateRequest, AuthenticateResponse},
 };
+use kv_client::{Client, Credentials, Permission, Secret, prefix, tls::TlsConnector};
+use raft_rpc::{Connector as _, tls::Authority};
 use tests::network;
 use tokio::time::timeout;
 

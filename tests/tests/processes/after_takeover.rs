@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use raft_rpc::etcd::{
+use etcd_wire::{
     client::Channel,
     messages::{PutRequest, PutResponse},
 };

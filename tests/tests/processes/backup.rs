@@ -2,14 +2,12 @@
 
 use std::{env, fs, os::unix::fs::PermissionsExt as _, process::Command};
 
-use kv_client::{ErrorKind, Permission, Secret, all, prefix};
-use raft_rpc::{
-    RESTORE_MARKER,
-    etcd::{
-        client::Channel,
-        messages::{LeaseGrantRequest, LeaseGrantResponse, PutRequest, PutResponse},
-    },
+use etcd_wire::{
+    client::Channel,
+    messages::{LeaseGrantRequest, LeaseGrantResponse, PutRequest, PutResponse},
 };
+use kv_client::{ErrorKind, Permission, Secret, all, prefix};
+use kv_types::RESTORE_MARKER;
 use tests::{
     cluster::{Cluster, node},
     programs,

@@ -2,11 +2,11 @@
 
 use std::{fs, path::Path};
 
-use kv_client::ErrorKind;
-use raft_rpc::etcd::{
+use etcd_wire::{
     client::Channel,
     messages::{HeaderResponse, Nothing},
 };
+use kv_client::ErrorKind;
 use serde_json::Value;
 use tests::{
     cluster::{Cluster, node},

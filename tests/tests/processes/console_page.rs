@@ -329,7 +329,7 @@ async fn user_with_one_prefix_logs_in_and_edits() {
     // The login ends during an edit, which must survive.
     browser.click("button", "Edit").await;
     browser.type_in("textarea", &["draft"]).await;
-    secured.root.change_access(raft_rpc::AccessChange::SignOut { user: "ci".to_owned() }).await;
+    secured.root.change_access(kv_types::AccessChange::SignOut { user: "ci".to_owned() }).await;
     browser.type_in("input[name=secret]", &["ci", ENTER]).await;
     browser.sees_no("dialog.login").await;
     confirm(&browser, "Save").await;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use kv_client::{Client, ErrorKind, all, prefix, transaction::put};
-use raft_rpc::{AccessChange, RESTORE_MARKER};
+use kv_types::{AccessChange, RESTORE_MARKER};
 use serde_json::Value;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node},

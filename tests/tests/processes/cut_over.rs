@@ -10,11 +10,11 @@ use std::{
     },
 };
 
-use kv_server::require;
-use raft_rpc::etcd::{
+use etcd_wire::{
     client::Channel,
     messages::{PutRequest, PutResponse},
 };
+use kv_server::require;
 use rustix::process::Signal;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, free_ports, node, wait_until},

@@ -12,8 +12,8 @@ use std::{
 };
 
 use kv_client::Client;
+use kv_types::{Role, StorageState};
 use raft_core::NodeId;
-use raft_rpc::{Role, StorageState};
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     programs,
@@ -196,7 +196,7 @@ async fn damaged_log_quarantines_the_node_until_recovered() {
     let rest: Vec<NodeId> = cluster.ids().into_iter().filter(|other| *other != id).collect();
     rest.iter().for_each(|other| cluster.freeze(*other));
     cluster.start(id);
-    let quarantined = |s: &raft_rpc::NodeStatus| s.storage == StorageState::Quarantined;
+    let quarantined = |s: &kv_types::NodeStatus| s.storage == StorageState::Quarantined;
     let status = cluster.wait_for_status(id, "is quarantined", quarantined).await;
     assert_eq!(status.role, Role::Quarantined, "{status:?}");
     let output = cluster.kvctl(&[id], &["-o", "json", "--timeout", "2s", "status"]);

@@ -3,11 +3,9 @@
 use std::{fs, process::Command};
 
 use bytes::Bytes;
+use etcd_wire::messages::{RangeRequest, RangeResponse};
+use kv_types::StorageState;
 use raft_core::NodeId;
-use raft_rpc::{
-    StorageState,
-    etcd::messages::{RangeRequest, RangeResponse},
-};
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     programs,
@@ -61,7 +59,7 @@ impl Pods {
 #[ignore = "slow"]
 async fn nodes_repair_each_other_and_name_a_value_that_all_have_lost() {
     let mut it = Pods::start().await;
-    it.client.cluster().raise_level(kv_server::level::Level::NEWEST.get()).await.unwrap();
+    it.client.cluster().raise_level(kv_state::level::Level::NEWEST.get()).await.unwrap();
     // The second round pushes the start of the log out, so that no node can rebuild its tables from it.
     for seed in [1, 2] {
         it.write(seed).await;

@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use kv_server::level::Level;
+use kv_state::level::Level;
 use lsm_store::rng::SplitMix64;
 use raft_core::NodeId;
 use serde_json::Value;
@@ -141,11 +141,11 @@ async fn one_address_shows_live_and_dead_nodes() {
 async fn incomplete_restore_is_unhealthy() {
     let cluster = Cluster::started(programs!(), 1).await;
     let (at, client) = (cluster.endpoint(node(1)), cluster.client().await);
-    client.put(raft_rpc::RESTORE_MARKER, "").await.unwrap();
+    client.put(kv_types::RESTORE_MARKER, "").await.unwrap();
     await_status(&cluster, &at, |it| it["condition"] == "restoring" && it["healthy"] == false)
         .await;
     await_output(&cluster, &at, "doctor", 6, "kvctl snapshot restore").await;
-    client.delete(raft_rpc::RESTORE_MARKER).await.unwrap();
+    client.delete(kv_types::RESTORE_MARKER).await.unwrap();
     await_status(&cluster, &at, |status| status["condition"] == "ok").await;
 }
 

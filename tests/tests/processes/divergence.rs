@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs, ops::Bound, sync::Arc};
 
-use kv_server::{identity::Identity, level::Level};
+use kv_state::{identity::Identity, level::Level};
 use lsm_store::{
     Executor, Keep, Op, Options, PartitionId, PartitionOptions, Position, SequenceNumber, Store,
     vfs::RealVfs,

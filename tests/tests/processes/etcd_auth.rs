@@ -1,8 +1,8 @@
 //! The users of strict mode in `kvctl` and in etcd.
 
+use etcd_wire::client::Channel;
 use kv_server::require;
 use kv_test_client::strict::{APP, DENIED, PASSWORD, enable_users, put};
-use raft_rpc::etcd::client::Channel;
 use tests::{
     cluster::{Cluster, free_ports, node},
     programs,

@@ -2,8 +2,8 @@
 
 use std::fs;
 
+use etcd_wire::client::Channel;
 use kv_server::require;
-use raft_rpc::etcd::client::Channel;
 use tests::{
     cluster::{Cluster, free_ports, node},
     programs,

@@ -16,7 +16,7 @@ use std::{
 
 use kv_client::{Client, prefix};
 use kv_server::cli::probe::Probe;
-use raft_rpc::Role;
+use kv_types::Role;
 use tempfile::TempDir;
 use tests::{
     cluster::{WAIT_LIMIT, free_ports, wait_until},

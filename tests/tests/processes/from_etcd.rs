@@ -11,9 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
-use kv_server::require;
-use raft_rpc::etcd::{
+use etcd_wire::{
     client::{Answers, Channel},
     messages::{
         LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseRequest, PutRequest,
@@ -21,6 +19,8 @@ use raft_rpc::etcd::{
         Watching,
     },
 };
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use kv_server::require;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, free_ports, node, wait_until},
     process::{Process, run},
@@ -294,9 +294,9 @@ async fn snapshot_restores_into_etcd() {
     let everything = RangeRequest { key, range_end, ..RangeRequest::default() };
     let in_etcd: RangeResponse = channel.ask("etcdserverpb.KV/Range", &everything).await.unwrap();
     assert_eq!(in_etcd.header.unwrap().revision.unsigned_abs(), revision);
-    let in_store: Vec<raft_rpc::KeyValue> =
+    let in_store: Vec<kv_types::KeyValue> =
         kv.range(kv_client::all()).stream().try_collect().await.unwrap();
-    let in_etcd: Vec<_> = in_etcd.kvs.into_iter().map(raft_rpc::KeyValue::from).collect();
+    let in_etcd: Vec<_> = in_etcd.kvs.into_iter().map(kv_types::KeyValue::from).collect();
     assert_eq!((in_etcd.len(), in_etcd == in_store), (3_000, true));
 
     // The same file can be imported here.
@@ -304,7 +304,7 @@ async fn snapshot_restores_into_etcd() {
     let imported = other.kvctl(&other.ids(), &["import", "--from-etcd-snapshot", &file]);
     let errors = String::from_utf8_lossy(&imported.stderr);
     assert!(imported.status.success(), "{errors}");
-    let copy: Vec<raft_rpc::KeyValue> =
+    let copy: Vec<kv_types::KeyValue> =
         other.client().await.range(kv_client::all()).stream().try_collect().await.unwrap();
     assert!(copy == in_store, "the copy differs");
 }

@@ -3,7 +3,7 @@
 use std::fs;
 
 use kv_client::{ErrorKind, prefix};
-use raft_rpc::StorageState;
+use kv_types::StorageState;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     mount::Mount,

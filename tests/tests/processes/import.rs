@@ -5,7 +5,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use raft_rpc::Role;
+use kv_types::Role;
 use serde_json::Value;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, wait_until},

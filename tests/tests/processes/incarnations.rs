@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeSet, process::Stdio, time::Duration};
 
+use etcd_wire::{client::Channel, messages::WatchResponse};
 use futures::{StreamExt as _, stream};
 use kv_client::{ErrorKind, all};
 use kv_test_client::{etcd_watch, in_time};
-use raft_rpc::etcd::{client::Channel, messages::WatchResponse};
 use tests::{
     cluster::{Cluster, node},
     process::Process,

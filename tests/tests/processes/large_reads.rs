@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
-use kv_client::transaction::put;
-use raft_rpc::etcd::{
+use etcd_wire::{
     client::Channel,
     messages::{
         HashKvRequest, HashKvResponse, HeaderResponse, LeaseTimeToLiveRequest,
@@ -12,6 +10,8 @@ use raft_rpc::etcd::{
         RequestOp, SortOrder, SortTarget, TxnRequest, TxnResponse,
     },
 };
+use futures::future::join_all;
+use kv_client::transaction::put;
 use tests::{
     cluster::{Cluster, node},
     programs,

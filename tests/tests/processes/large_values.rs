@@ -3,17 +3,17 @@
 use std::{collections::BTreeMap, fs, path::PathBuf};
 
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
-use kv_client::{Client, Connector as _, Credentials, Secret, prefix, tls::TlsConnector};
-use lsm_store::rng::SplitMix64;
-use raft_core::NodeId;
-use raft_rpc::etcd::{
+use etcd_wire::{
     client::Channel,
     messages::{
         AuthenticateRequest, AuthenticateResponse, PutRequest, PutResponse, RangeRequest,
         RangeResponse,
     },
 };
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use kv_client::{Client, Connector as _, Credentials, Secret, prefix, tls::TlsConnector};
+use lsm_store::rng::SplitMix64;
+use raft_core::NodeId;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     programs,
@@ -154,7 +154,7 @@ async fn blob_files_survive_conversion_snapshots_and_compaction() {
 
     let finish =
         async || pods.client.cluster().finish_upgrade().await.map_err(|error| error.to_string());
-    assert_eq!(wait_until(WAIT_LIMIT, finish).await, Ok(kv_server::level::Level::NEWEST.get()));
+    assert_eq!(wait_until(WAIT_LIMIT, finish).await, Ok(kv_state::level::Level::NEWEST.get()));
     // It dies before or during its conversion.
     pods.cluster.kill(node(3));
     pods.cluster.start(node(3));

@@ -7,19 +7,17 @@ use std::{
     time::Duration,
 };
 
+use etcd_wire::{
+    client::Channel,
+    messages::{LeaseKeepAliveResponse, LeaseRequest, RangeRequest, RangeResponse},
+};
 use futures::{Stream, StreamExt as _, future::join_all, stream};
 use kv_client::{Client, Consistency};
-use kv_server::level::Level;
+use kv_state::level::Level;
 use kv_test_client::{KEEP_ALIVE, in_time};
+use kv_types::StorageState;
 use lsm_store::rng::SplitMix64;
 use raft_core::NodeId;
-use raft_rpc::{
-    StorageState,
-    etcd::{
-        client::Channel,
-        messages::{LeaseKeepAliveResponse, LeaseRequest, RangeRequest, RangeResponse},
-    },
-};
 use tests::{
     cluster::{Cluster, Lead, WAIT_LIMIT, wait_until},
     mount::Mount,

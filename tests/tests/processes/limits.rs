@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use etcd_wire::messages::{WatchCreateRequest, WatchRequest, Watching};
 use futures::future::join_all;
 use kv_client::{Client, Credentials, Effect, ErrorKind, prefix};
 use kv_test_client::{FrontEnd, Op, Outcome, Rejection, in_time, ok, watched};
-use raft_rpc::etcd::messages::{WatchCreateRequest, WatchRequest, Watching};
 use serde_json::Value;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node, wait_until},

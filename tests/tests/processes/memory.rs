@@ -6,15 +6,15 @@
 use std::fs;
 
 use bytes::Bytes;
-use futures::{StreamExt as _, future::join_all, stream};
-use kv_client::{Client, Credentials, Secret, prefix, transaction::put};
-use raft_rpc::etcd::{
+use etcd_wire::{
     client::Channel,
     messages::{
         RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest,
         WatchRequest, WatchResponse, Watching,
     },
 };
+use futures::{StreamExt as _, future::join_all, stream};
+use kv_client::{Client, Credentials, Secret, prefix, transaction::put};
 use tests::{
     cluster::{Cluster, node},
     process::wait_for,

@@ -321,7 +321,7 @@ async fn follows_the_procedures_of_etcd() {
     );
     cluster.start_with(N3, LENIENT);
     cluster.wait_for_voters(N1, &[N1, N2, N3]);
-    let newest = format!("level {0}\tpossible {0}", kv_server::level::Level::NEWEST);
+    let newest = format!("level {0}\tpossible {0}", kv_state::level::Level::NEWEST);
     wait_for("the newest level", || {
         words(&cluster.kvctl_at(N1, "upgrade")).contains(&newest).then_some(())
     });

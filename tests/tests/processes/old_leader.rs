@@ -1,7 +1,7 @@
 //! A former leader returns after being frozen.
 
 use kv_client::Effect;
-use raft_rpc::Role;
+use kv_types::Role;
 use tests::{
     cluster::{Cluster, Lead, WAIT_LIMIT},
     process::wait_for,

@@ -10,8 +10,8 @@ use std::{
     time::Duration,
 };
 
+use kv_types::Role;
 use raft_core::NodeId;
-use raft_rpc::Role;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, free_ports, node, wait_until},
     process::{Process, run},

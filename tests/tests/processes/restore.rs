@@ -157,11 +157,11 @@ async fn an_incomplete_restore_is_visible_to_etcdctl_and_in_the_metrics() {
         (format!("{etcdctl} snapshot save x.db"), format!("{etcdctl} endpoint status"));
     let metrics = "curl -fsS $KVCTL_ENDPOINTS/{readyz,health,metrics}";
     let kv = cluster.client().await;
-    kv.put(raft_rpc::RESTORE_MARKER, "").await.unwrap();
+    kv.put(kv_types::RESTORE_MARKER, "").await.unwrap();
     assert_contains(&shell(&cluster, &format!("! {save}"), 0), "is incomplete");
     assert_contains(&shell(&cluster, &status, 0), "is incomplete");
     assert_contains(&shell(&cluster, metrics, 0), "\nkv_restoring 1");
-    kv.delete(raft_rpc::RESTORE_MARKER).await.unwrap();
+    kv.delete(kv_types::RESTORE_MARKER).await.unwrap();
     shell(&cluster, &save, 0);
     assert!(!shell(&cluster, &status, 0).contains("is incomplete"));
     assert_contains(&shell(&cluster, metrics, 0), "\nkv_restoring 0");

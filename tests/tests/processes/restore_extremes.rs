@@ -3,16 +3,16 @@
 use std::{collections::BTreeMap, net::TcpStream, path::Path, time::Duration};
 
 use bytes::Bytes;
-use kv_client::{Client, KEY_BYTES_MAX, Permission, Secret, prefix};
-use kv_server::require;
-use lsm_store::rng::SplitMix64;
-use raft_rpc::etcd::{
+use etcd_wire::{
     client::Channel,
     messages::{
         LeaseGrantRequest, LeaseGrantResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
         PutRequest, PutResponse, RangeRequest, RangeResponse,
     },
 };
+use kv_client::{Client, KEY_BYTES_MAX, Permission, Secret, prefix};
+use kv_server::require;
+use lsm_store::rng::SplitMix64;
 use tests::{
     cluster::{Cluster, Mode, N1},
     process::{run, wait_for},

@@ -19,17 +19,17 @@ use std::{
     time::Duration,
 };
 
-use futures::StreamExt as _;
-use kv_client::{Client, Connector as _, Credentials, Secret, prefix, tls::TlsConnector};
-use kv_server::level::Level;
-use raft_core::NodeId;
-use raft_rpc::etcd::{
+use etcd_wire::{
     client::{CallError, Channel},
     messages::{
         AuthenticateRequest, AuthenticateResponse, Compare, Operand, Operation, PutRequest,
         RequestOp, TxnRequest, TxnResponse,
     },
 };
+use futures::StreamExt as _;
+use kv_client::{Client, Connector as _, Credentials, Secret, prefix, tls::TlsConnector};
+use kv_state::level::Level;
+use raft_core::NodeId;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tests::{
@@ -357,12 +357,7 @@ async fn upgrade_and_rollback_from_0_7_0_with_tls_users_and_etcd() {
 }
 
 /// Upgrades, rolls back and upgrades again. `login` holds options for `kvctl`.
-async fn upgrade_and_roll_back(
-    cluster: Cluster,
-    client: Client,
-    login: &[&str],
-    etcd: Writer,
-) {
+async fn upgrade_and_roll_back(cluster: Cluster, client: Client, login: &[&str], etcd: Writer) {
     let (old, new) = (cluster.programs().clone(), programs!());
     let clients = [(&old, "old"), (&new, "new")]
         .map(|(programs, name)| Clients::start(&cluster, programs, login, name));

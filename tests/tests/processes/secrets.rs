@@ -1,6 +1,6 @@
 //! Passwords that are set by their hash.
 
-use raft_rpc::etcd::{
+use etcd_wire::{
     client::{CallError, Channel},
     messages::{HeaderResponse, UserAddOptions, UserAddRequest, UserPasswordRequest},
 };

@@ -4,8 +4,9 @@ use std::{collections::BTreeMap, fs, sync::Arc};
 
 use kv_server::cli::scenario::{self, Limits, Nodes, Step};
 use kv_test_client::{FrontEnd, Op, Rejection, Session};
+use kv_types::AccessChange;
 use raft_core::NodeId;
-use raft_rpc::{AccessChange, Connector};
+use raft_rpc::Connector;
 use serde_json::Value;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT},

@@ -7,7 +7,6 @@ use serde_json::Value;
 use tests::{
     cluster::{Cluster, N1, N2, N3, N4},
     process::{Process, wait_for},
-    programs,
 };
 
 use crate::{

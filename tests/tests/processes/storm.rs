@@ -4,15 +4,13 @@
 
 use std::sync::Arc;
 
+use etcd_wire::messages::{AuthenticateRequest, AuthenticateResponse};
 use futures::{StreamExt as _, future::join_all, stream};
 use kv_client::Secret;
 use kv_test_client::{
     FrontEnd, Op, Session, WATCH, etcd_watch, in_time, native_watch, ok, texts, watched,
 };
-use raft_rpc::{
-    AccessChange, Response,
-    etcd::messages::{AuthenticateRequest, AuthenticateResponse},
-};
+use kv_types::{AccessChange, Response};
 
 use crate::secured::Secured;
 

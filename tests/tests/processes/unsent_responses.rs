@@ -3,17 +3,18 @@
 use std::{assert_matches, time::Duration};
 
 use bytes::Bytes;
+use etcd_wire::{
+    client::{CallError, Channel},
+    messages::*,
+};
 use futures::{StreamExt as _, future::join_all, stream};
 use kv_client::{Client, prefix};
-use raft_core::NodeId;
-use raft_rpc::{
-    Condition, ConnectOptions, Consistency, GetRequest, Request, Response, TcpConnector,
-    TimedRequest, WireError, WriteOperation, WriteRequest, connect_client, context_for,
-    etcd::{
-        client::{CallError, Channel},
-        messages::*,
-    },
+use kv_types::{
+    Condition, Consistency, Fault, GetRequest, Request, Response, TimedRequest, WriteOperation,
+    WriteRequest,
 };
+use raft_core::NodeId;
+use raft_rpc::{ConnectOptions, TcpConnector, connect_client, context_for};
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     process::wait_for,
@@ -189,7 +190,7 @@ fn put_if_absent(key: &'static str) -> Request {
 async fn execute(
     address: &str,
     requests: impl IntoIterator<Item = Request>,
-) -> Option<Vec<Result<Response, WireError>>> {
+) -> Option<Vec<Result<Response, Fault>>> {
     let options = ConnectOptions { connect_timeout: WAIT_LIMIT, ..ConnectOptions::default() };
     let connection = connect_client(&TcpConnector, address, None, &options).await.unwrap();
     let batch = requests.into_iter().map(|request| TimedRequest { timeout_ms: 100_000, request });

@@ -218,9 +218,7 @@ pub(super) fn root_problems(status: &ClusterStatus, report: &NodeReport) -> Vec<
     let peers = report.status.iter().flat_map(|node| &node.peers).map(|peer| peer.id);
     let down = Vec::from_iter(peers.filter(|id| is_down(*id)));
     let mut problems = problems(status, report);
-    problems.retain(|problem| {
-        !down.iter().any(|id| kv_types::legacy::is_connection_alarm(problem, *id))
-    });
+    problems.retain(|problem| !down.iter().any(|id| kv_types::is_connection_alarm(problem, *id)));
     problems
 }
 

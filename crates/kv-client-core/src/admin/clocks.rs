@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use kv_types::{
-    AdminRequest, AdminResponse, Inspection, Request, Response, Since as _,
-    revision_clock::SKEW_MAX_MS,
+    AdminRequest, AdminResponse, Inspection, Request, Response, revision_clock::SKEW_MAX_MS,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -115,9 +114,7 @@ pub async fn node_summary(cluster: &Cluster, node: u64) -> Result<Option<String>
 pub async fn own_summary(cluster: &Cluster, node: u64) -> Option<String> {
     let (client, request) = (cluster.client(), Request::Admin(AdminRequest::Inspect { node }));
     let (endpoints, deadline) = (client.directory().endpoints(), Instant::now() + STATUS_TIMEOUT);
-    if let Some(endpoint) = endpoints
-        .iter()
-        .find(|it| it.node() == Some(node) && !it.link().is_older_than(request.since()))
+    if let Some(endpoint) = endpoints.iter().find(|it| it.node() == Some(node))
         && let Some(Ok(Response::Admin(AdminResponse::Inspected(Inspection::Report(report))))) =
             ask(client.background(), endpoint, request, deadline).await
     {

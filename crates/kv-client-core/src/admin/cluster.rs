@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kv_types::{
-    AdminRequest, Inspection, NodeDescription, NodeStatus, OLDEST_VERSION, Request, Since as _,
+    AdminRequest, Inspection, NodeDescription, NodeStatus, OLDEST_VERSION, Request,
     health::is_redacted, takeover::SUPERSEDED,
 };
 use tokio::time::{Instant, sleep, timeout_at};
@@ -169,32 +169,31 @@ impl NodeReport {
         self.details = description.clone();
     }
 
-    fn record_relayed(&mut self, via: u64, inspection: Option<&Inspection>) {
-        if let Some(Inspection::Report(report)) = inspection
+    fn record_relayed(&mut self, via: u64, inspection: &Inspection) {
+        if let Inspection::Report(report) = inspection
             && self.is_redacted()
         {
             return self.record(self.contact.clone(), &report.status, &report.description);
         }
         let Err(failure) = &mut self.status else { return };
         match inspection {
-            Some(Inspection::Report(report)) => {
+            Inspection::Report(report) => {
                 self.record(Contact::Relayed { via }, &report.status, &report.description);
             }
-            Some(Inspection::Connected { release, levels }) => {
+            Inspection::Connected { release, levels } => {
                 self.contact = Contact::Connected { via };
                 self.release = Some(release.clone());
                 self.levels = Some(levels.lowest..=levels.highest);
             }
-            Some(Inspection::Misaddressed(problem)) => {
+            Inspection::Misaddressed(problem) => {
                 (self.contact, self.is_untried) = (Contact::Misaddressed, false);
                 failure.clone_from(problem);
             }
-            Some(Inspection::Unreachable(reason)) if self.is_untried => {
+            Inspection::Unreachable(reason) if self.is_untried => {
                 self.is_untried = false;
                 *failure = format!("node {via} cannot reach it: {reason}");
             }
-            Some(Inspection::Unreachable(_)) => {}
-            None => self.contact = Contact::Connected { via },
+            Inspection::Unreachable(_) => {}
         }
     }
 }
@@ -301,10 +300,6 @@ impl Cluster {
             Error::new(ErrorKind::Unavailable, Effect::None, reason, hint)
         };
         let endpoint = endpoint.ok_or_else(|| unreachable("no direct connection"))?;
-        if endpoint.link().is_older_than(request.since()) {
-            let message = "its release cannot remove deleted values from its log";
-            return Err(Error::new(ErrorKind::Unsupported, Effect::None, message, "upgrade it"));
-        }
         match ask(self.client.background(), endpoint, request, Instant::now() + DEFRAGMENT_TIMEOUT)
             .await
         {
@@ -421,10 +416,8 @@ fn node_reports(survey: &Survey) -> Vec<NodeReport> {
         }
     }
     for Relayed { node, via, inspection } in &survey.relayed {
-        if let Some(report) = nodes.get_mut(node)
-            && (inspection.is_some() || !survey.is_connection_disputed(*node))
-        {
-            report.record_relayed(*via, inspection.as_ref());
+        if let Some(report) = nodes.get_mut(node) {
+            report.record_relayed(*via, inspection);
         }
     }
     let names: BTreeMap<u64, String> =
@@ -483,7 +476,7 @@ fn merge(survey: &Survey) -> ClusterStatus {
 
 #[cfg(test)]
 mod tests {
-    use kv_types::{Levels, PeerStatus, Role, StorageState, health::Health};
+    use kv_types::{Levels, Role, StorageState, health::Health};
 
     use super::*;
     #[doc(hidden)]
@@ -570,19 +563,6 @@ mod tests {
     }
 
     #[test]
-    fn old_node_connections_count_unless_disputed() {
-        let connected = |node| Relayed { node, via: 2, inspection: None };
-        let direct = vec![reply(status(2, Role::Follower, 5, Some(1)))];
-        let mut survey =
-            Survey { direct, relayed: [1, 3, 4].map(connected).into(), ..Survey::default() };
-        let merged = super::merge(&survey);
-        assert_eq!((merged.leader, merged.voters_to_spare()), (Some(1), Some(1)));
-        let peers = vec![PeerStatus { id: 4, connected: false, changes: 2 }];
-        survey.direct.push(reply(NodeStatus { peers, ..status(1, Role::Leader, 5, Some(1)) }));
-        assert_eq!(super::merge(&survey).voters_to_spare(), Some(0));
-    }
-
-    #[test]
     fn two_of_four_are_not_a_quorum() {
         let merged = merge(vec![
             no_reply(1),
@@ -650,9 +630,6 @@ mod tests {
         let merged = merge(vec![new(1, 2), new(2, 1), new(3, 2), new(4, 2)]);
         assert_eq!((merged.level, merged.level_possible), (2, 3), "node 2 is behind");
         assert_eq!(merged.nodes[1].levels, Some(1..=3));
-        let old = merge(vec![reply(status(1, Role::Leader, 5, Some(1)))]);
-        assert_eq!((old.level, old.level_possible, &old.nodes[0].levels), (1, 1, &Some(1..=1)));
-        assert_eq!(old.nodes[0].release.as_deref(), Some("0"), "taken from its status");
     }
 
     #[test]

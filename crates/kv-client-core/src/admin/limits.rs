@@ -1,20 +1,14 @@
 //! The limits on prefixes and users, and the reports that one node collects from all members.
 
-use kv_types::{
-    Limit, LimitChange, LimitUse, ManageRequest, ManageResponse, NodeReply, Survey, TYPED_VERSION,
-};
+use kv_types::{Limit, LimitChange, LimitUse, ManageRequest, ManageResponse, NodeReply, Survey};
 
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
 
 impl Client {
-    /// Returns all limits. A cluster whose nodes are too old for them has none.
+    /// Returns all limits.
     #[doc(hidden)]
     pub async fn limits(&self) -> Result<Vec<Limit>> {
-        // One such member holds the feature level down, so there is no need to wait for the others.
-        if self.directory().too_old(TYPED_VERSION).is_some() {
-            return Ok(Vec::new());
-        }
         match self.manage(ManageRequest::Limits).await {
             Ok(ManageResponse::Limits(limits)) => Ok(limits),
             Ok(_) => Err(unexpected()),

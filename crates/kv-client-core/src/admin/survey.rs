@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kv_types::{
     AdminRequest, AdminResponse, Inspection, NodeDescription, NodeStatus, Request, Response,
-    Since as _, health::is_redacted, ttl::Ttls,
+    health::is_redacted, ttl::Ttls,
 };
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -37,8 +37,7 @@ pub(crate) struct Survey {
 pub(crate) struct Relayed {
     pub(crate) node: u64,
     pub(crate) via: u64,
-    /// `None` if `via` has a connection to `node`, but is too old to inspect it.
-    pub(crate) inspection: Option<Inspection>,
+    pub(crate) inspection: Inspection,
 }
 
 impl Survey {
@@ -72,7 +71,7 @@ impl Survey {
                         relays.push(relay(
                             &directory.background,
                             Arc::clone(endpoint),
-                            status.clone(),
+                            status.id,
                             node,
                             deadline,
                         ));
@@ -102,18 +101,12 @@ impl Survey {
         let direct = self.direct.iter().flat_map(|(_, info)| info);
         direct.map(|info| (&info.status, &info.description)).chain(self.relayed.iter().filter_map(
             |relayed| match &relayed.inspection {
-                Some(Inspection::Report(report)) => Some((&report.status, &*report.description)),
-                Some(_) | None => None,
+                Inspection::Report(report) => Some((&report.status, &*report.description)),
+                Inspection::Connected { .. }
+                | Inspection::Misaddressed(_)
+                | Inspection::Unreachable(_) => None,
             },
         ))
-    }
-
-    /// Returns whether any node has failed to reach `node`. An idle connection to a frozen node looks intact.
-    pub(crate) fn is_connection_disputed(&self, node: u64) -> bool {
-        let mut peers = self.statuses().flat_map(|status| &status.peers);
-        let mut relayed = self.relayed.iter().filter(|relayed| relayed.node == node);
-        peers.any(|peer| peer.id == node && !peer.connected)
-            || relayed.any(|it| matches!(it.inspection, Some(Inspection::Unreachable(_))))
     }
 
     /// Returns the members without a status. A redacted one does not count if a node can relay the full status: over an
@@ -137,22 +130,18 @@ pub(crate) async fn fetch_status(
         .unwrap_or_else(|_elapsed| Err(TIMED_OUT.to_owned()))
 }
 
-/// Inspects `node` through `endpoint`, whose own status is `via`.
+/// Inspects `node` through `endpoint`, whose node is `via`.
 pub(super) async fn relay(
     background: &Background,
     endpoint: Arc<Endpoint>,
-    via: NodeStatus,
+    via: u64,
     node: u64,
     deadline: Instant,
 ) -> Option<Relayed> {
-    let (link, request) = (endpoint.link(), Request::Admin(AdminRequest::Inspect { node }));
-    if link.is_older_than(request.since()) {
-        let is_connected = via.peers.iter().any(|peer| peer.id == node && peer.connected);
-        return is_connected.then_some(Relayed { node, via: via.id, inspection: None });
-    }
+    let request = Request::Admin(AdminRequest::Inspect { node });
     let response = ask(background, &endpoint, request, deadline).await?;
     let Ok(Response::Admin(AdminResponse::Inspected(inspection))) = response else { return None };
-    Some(Relayed { node, via: via.id, inspection: Some(inspection) })
+    Some(Relayed { node, via, inspection })
 }
 
 /// Sends a request to one node, once. Returns `None` if there is no response.

@@ -71,12 +71,12 @@ impl Cluster {
                 continue;
             };
             let call = |to: &u64| {
-                relay(&directory.background, Arc::clone(endpoint), from.clone(), *to, deadline)
+                relay(&directory.background, Arc::clone(endpoint), from.id, *to, deadline)
             };
             calls.extend(voters.iter().filter(|to| **to != from.id).map(call));
         }
         let mut results = join_all(calls).await.into_iter().flatten();
-        match results.find(|it| matches!(it.inspection, Some(Inspection::Unreachable(_)))) {
+        match results.find(|it| matches!(it.inspection, Inspection::Unreachable(_))) {
             Some(cut) => Err(no_connection(cut.via, cut.node)),
             None => Ok(()),
         }

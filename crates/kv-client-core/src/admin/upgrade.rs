@@ -211,10 +211,10 @@ mod tests {
     fn releases_match_the_server() {
         for (number, release) in (1..).zip(RELEASES) {
             assert_eq!(first_release(number), Some(release));
-            let level = kv_server::level::Level::new(number).expect("not 0");
+            let level = kv_state::level::Level::new(number).expect("not 0");
             assert_eq!(level.release(), release);
         }
-        assert_eq!(kv_server::level::Level::NEWEST.get(), 7, "RELEASES has them all");
+        assert_eq!(kv_state::level::Level::NEWEST.get(), 7, "RELEASES has them all");
         assert_eq!((first_release(0), first_release(8)), (None, None));
     }
 

@@ -54,7 +54,7 @@ impl ImportError {
 /// each revision is imported once, and so are the users.
 ///
 /// ```no_run
-/// # async fn run(kv: kv_client::Client, log: std::sync::Arc<dyn raft_rpc::ChangeLog>) -> kv_client::Result<()> {
+/// # async fn run(kv: kv_client::Client, log: std::sync::Arc<dyn kv_types::ChangeLog>) -> kv_client::Result<()> {
 /// kv_client::import_once(&kv, log, Default::default()).await
 /// # }
 /// ```

@@ -5,8 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use futures::TryFutureExt as _;
 use futures::future::try_join;
 use kv_types::{NodeDescription, Request, TimedRequest, ttl::Ttls};
-use raft_rpc::clients::AnyNode;
-use raft_rpc::nodes::call_within;
+use raft_rpc::{NativeClient, call_within};
 use tarpc::{client::RpcError, context::Context};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -71,15 +70,13 @@ pub(crate) enum Call {
     },
     Status {
         reply: Option<oneshot::Sender<NodeInfo>>,
-        /// True if the node supports `describe`.
-        describes: bool,
     },
     Manage(ManageJob),
     Ping,
 }
 
 /// Makes a call.
-pub(crate) async fn perform(client: AnyNode, call: Call) -> Done {
+pub(crate) async fn perform(client: NativeClient, call: Call) -> Done {
     match call {
         Call::Batch { lane, timeout, requests, is_resumed, mut replies } => {
             let call = |context| execute(&client, context, requests, is_resumed);
@@ -90,9 +87,9 @@ pub(crate) async fn perform(client: AnyNode, call: Call) -> Done {
                 () = abandoned(&mut replies), if lane == Lane::Write => Done::Abandoned(lane),
             }
         }
-        Call::Status { reply, describes } => {
+        Call::Status { reply } => {
             let status = call_within(CONTROL_TIMEOUT, |context| client.status(context));
-            let result = if describes && reply.is_some() {
+            let result = if reply.is_some() {
                 let sent_at = Instant::now();
                 let description = call_within(CONTROL_TIMEOUT, |context| client.describe(context))
                     .map_ok(|info| (clock_ahead_ms(&info, sent_at.elapsed()), info.into_inner()));
@@ -115,7 +112,7 @@ pub(crate) async fn perform(client: AnyNode, call: Call) -> Done {
                 client.manage(context, request, timeout_ms)
             })
             .await;
-            Done::Manage { reply, result }
+            Done::Manage { reply, result: result.map(Some) }
         }
         Call::Ping => {
             Done::Ping(call_within(CONTROL_TIMEOUT, |context| client.ping(context)).await)
@@ -130,9 +127,9 @@ async fn abandoned(replies: &mut [oneshot::Sender<WireResult>]) {
     }
 }
 
-/// Sends a batch with the oldest call that can carry it.
+/// Sends a batch with the call that suits it.
 async fn execute(
-    client: &AnyNode,
+    client: &NativeClient,
     context: Context,
     mut batch: Vec<(TimedRequest, Ttls)>,
     is_resumed: bool,

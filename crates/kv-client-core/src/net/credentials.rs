@@ -7,10 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use kv_types::{Fault, Growing, LoggedIn, Login, Redacted, WireError};
+use kv_types::{Fault, Growing, LoggedIn, Login, Redacted};
 use parking_lot::Mutex;
-use raft_rpc::nodes::call_within;
-use raft_rpc::{ClusterId, Connection, clients::AnyNode};
+use raft_rpc::{ClusterId, Connection, NativeClient, call_within};
 use tokio::task::unconstrained;
 use tokio::time::Instant;
 
@@ -156,7 +155,10 @@ impl Credentials {
     }
 
     /// Authenticates a new connection.
-    pub(crate) async fn log_in(&self, connection: &mut Connection<AnyNode>) -> Result<(), Refused> {
+    pub(crate) async fn log_in(
+        &self,
+        connection: &mut Connection<NativeClient>,
+    ) -> Result<(), Refused> {
         let (by_token, by_secret) = {
             let state = self.0.lock();
             let is_fresh = state.renew_at.is_none_or(|at| Instant::now() < at);
@@ -195,7 +197,7 @@ impl Credentials {
                     return Err(Refused::Transient(error.to_string()));
                 }
                 // If the token was refused, the password may still work.
-                Ok(Err(error)) => refused = Some(Refused::ByNode(error.into())),
+                Ok(Err(error)) => refused = Some(Refused::ByNode(error)),
                 Err(error) => return Err(Refused::Transient(error.to_string())),
             }
         }
@@ -213,7 +215,7 @@ impl Credentials {
 
 /// The reason why a login failed.
 pub(crate) enum Refused {
-    ByNode(WireError),
+    ByNode(Fault),
     /// The connection was lost during the login, or the node was too busy for it.
     Transient(String),
 }

@@ -7,7 +7,7 @@
 
 use std::io;
 
-use kv_types::WireError;
+use kv_types::Fault;
 use raft_rpc::{ClusterId, ConnectError, HandshakeError, NoCommonVersion, Refusal};
 
 use crate::error::{Effect, Error, ErrorKind};
@@ -21,7 +21,7 @@ pub(crate) enum Incompatible {
     /// It belongs to another cluster.
     Cluster { theirs: ClusterId, ours: ClusterId },
     /// It refuses the login of this client.
-    Login(WireError),
+    Login(Fault),
     /// Logging in would send a secret to another machine unencrypted.
     Plaintext,
     /// One side refuses the other's certificate, or only one uses TLS. Holds the description.
@@ -74,7 +74,7 @@ impl Incompatible {
                     programs.remedy(program),
                 )
             }
-            Self::Login(error) => Error::from_wire(&error.clone().into(), Effect::None),
+            Self::Login(error) => Error::from_wire(error, Effect::None),
             Self::Plaintext => secret_withheld(address),
             Self::Tls(failure) => Error::new(
                 ErrorKind::Unavailable,

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use kv_types::{
-    AccessChange, Levels, ManageRequest, ManageResponse, NodeDescription, NodeStatus, Outcome,
-    Request, Response, WriteOperation, ttl::Ttls,
+    AccessChange, ManageRequest, ManageResponse, NodeDescription, NodeStatus, Outcome, Request,
+    Response, WriteOperation, ttl::Ttls,
 };
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -150,10 +150,8 @@ pub(crate) struct NodeInfo {
 }
 
 impl NodeInfo {
-    /// Creates the report of a node of release 0.1.0, which has no description.
+    /// Creates the report for a caller that needs only the status.
     pub(crate) fn without_description(status: NodeStatus) -> Self {
-        let (release, levels) = (status.version.clone(), Levels::UNNAMED);
-        let description = NodeDescription { release, levels, ..NodeDescription::default() };
-        Self { status, description, clock_ahead_ms: None }
+        Self { status, description: NodeDescription::default(), clock_ahead_ms: None }
     }
 }

@@ -16,14 +16,19 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use parking_lot::Mutex;
-use raft_rpc::{
-    AdminRequest, AdminResponse, CLIENT_FRAME_BYTES, ClusterId, Growing, Hello, InProcessConnector,
-    Io, KeyValue, Kv, KvRequest, KvResponse, Levels, LoggedIn, Login, MemberChange, MemberStatus,
-    NodeDescription, NodeId, NodeStatus, Port, Program, Projection, Purpose, Request, Response,
-    Role, SessionTag, StorageId, StorageState, TimedRequest, Versions, WireError, WriteOperation,
-    WriteRequest, handshake, serve, server_transport, tcp_io,
+use kv_types::{
+    AdminRequest, AdminResponse, CLIENT_FRAME_BYTES, Fault, Growing, KeyValue, LoggedIn, Login,
+    ManageRequest, ManageResponse, MemberChange, MemberStatus, NodeDescription, NodeStatus,
+    Outcome, Projection, Request, Response, Role, SessionTag, StorageState, TimedRequest,
+    WatchRequest, WriteOperation, WriteRequest, ttl::Ttls,
 };
+use parking_lot::Mutex;
+use raft_core::NodeId;
+use raft_rpc::{
+    ClusterId, Hello, InProcessConnector, Io, Levels, Native, NativeRequest, NativeResponse, Port,
+    Program, Purpose, StorageId, Versions, handshake, serve, server_transport, tcp_io,
+};
+use tarpc::context::Context;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, Semaphore};
 
@@ -34,7 +39,7 @@ const NEEDS_REAL_NODE: &str = "the fake does not support this request";
 #[derive(Clone, Debug)]
 pub(crate) enum Act {
     /// Returns this error without applying the request.
-    Fail(WireError),
+    Fail(Fault),
     /// Cuts the connection without applying the request.
     Cut,
     /// Applies the request, then cuts the connection, so that the response is lost.
@@ -44,7 +49,7 @@ pub(crate) enum Act {
     /// Accepts a login, and immediately closes the connection.
     LogInAndClose,
     /// Applies the request, then returns this error.
-    ApplyAndFail(WireError),
+    ApplyAndFail(Fault),
     /// Proceeds normally.
     Apply,
     /// Waits for a permit, then acts.
@@ -177,7 +182,7 @@ impl Fake {
     }
 
     /// Applies membership changes and leadership transfers without validation.
-    fn administer(&self, request: AdminRequest, revision: u64) -> Result<AdminResponse, WireError> {
+    fn administer(&self, request: AdminRequest, revision: u64) -> Result<AdminResponse, Fault> {
         let changes = match request {
             AdminRequest::Members => Vec::new(),
             AdminRequest::ChangeMembers { changes } => changes,
@@ -196,7 +201,7 @@ impl Fake {
             // Like a cluster below feature level 5.
             AdminRequest::Backup(_) => {
                 let (reason, advice) = ("the fake keeps no backups".to_owned(), String::new());
-                return Err(WireError::Unsupported { node: 0, reason, advice });
+                return Err(Fault::Unsupported { node: 0, reason, advice });
             }
             AdminRequest::RevisionAt { .. }
             | AdminRequest::RecordBackup { .. }
@@ -403,9 +408,10 @@ impl Fake {
         if handshake::answer(&mut io, &ours).await.is_err() {
             return;
         }
-        let transport = server_transport::<KvRequest, KvResponse>(io, version, CLIENT_FRAME_BYTES);
+        let transport =
+            server_transport::<NativeRequest, NativeResponse>(io, version, CLIENT_FRAME_BYTES);
         let handler = Handler { fake: self.clone(), id };
-        let overloaded = |_: &KvRequest| Some(KvResponse::Ping(()));
+        let overloaded = |_: &NativeRequest| Some(NativeResponse::Ping(()));
         let close = node.close.notified();
         let mut serving = pin!(serve(transport, handler.serve(), 4096, overloaded, close));
         // The second poll sees a handler's request to close, before the client can read the last response.
@@ -437,12 +443,12 @@ struct Handler {
     id: u64,
 }
 
-impl Kv for Handler {
+impl Native for Handler {
     async fn execute(
         self,
-        _context: tarpc::context::Context,
+        _context: Context,
         batch: Vec<TimedRequest>,
-    ) -> Vec<Result<Response, WireError>> {
+    ) -> Vec<Result<Response, Fault>> {
         self.block_if_frozen().await;
         let writes =
             batch.iter().filter(|timed| matches!(timed.request, Request::Write(_))).count();
@@ -450,7 +456,7 @@ impl Kv for Handler {
         join_all(batch.into_iter().map(|request| self.handle(request))).await
     }
 
-    async fn status(self, _context: tarpc::context::Context) -> NodeStatus {
+    async fn status(self, _context: Context) -> NodeStatus {
         self.block_if_frozen().await;
         let cluster = &self.fake.cluster;
         let leader = cluster.leader.load(Ordering::SeqCst);
@@ -479,21 +485,17 @@ impl Kv for Handler {
         }
     }
 
-    async fn describe(self, _context: tarpc::context::Context) -> Growing<NodeDescription> {
+    async fn describe(self, _context: Context) -> Growing<NodeDescription> {
         let levels = Levels { lowest: 1, highest: 2, in_force: 1 };
         let release = self.fake.node(self.id).program.lock().release.clone();
         Growing(NodeDescription { release, levels, ..NodeDescription::default() })
     }
 
-    async fn ping(self, _context: tarpc::context::Context) {
+    async fn ping(self, _context: Context) {
         self.block_if_frozen().await;
     }
 
-    async fn login(
-        self,
-        _: tarpc::context::Context,
-        _: Growing<Login>,
-    ) -> Result<Growing<LoggedIn>, WireError> {
+    async fn login(self, _: Context, _: Growing<Login>) -> Result<Growing<LoggedIn>, Fault> {
         self.fake.cluster.logins.fetch_add(1, Ordering::SeqCst);
         let node = self.fake.node(self.id);
         if node.script.lock().pop_front_if(|act| matches!(act, Act::LogInAndClose)).is_some() {
@@ -502,8 +504,31 @@ impl Kv for Handler {
         Ok(Growing(LoggedIn::default()))
     }
 
-    async fn metrics(self, _: tarpc::context::Context, _: bool) -> Result<String, WireError> {
+    async fn metrics(self, _: Context, _: bool) -> Result<String, Fault> {
         unreachable!("not called here")
+    }
+
+    async fn manage(self, _: Context, _: ManageRequest, _: u32) -> Outcome<ManageResponse> {
+        let (reason, advice) = (NEEDS_REAL_NODE.to_owned(), String::new());
+        Err(Fault::Unsupported { node: self.id, reason, advice })
+    }
+
+    async fn execute_with_ttls(
+        self,
+        _: Context,
+        _: Vec<(TimedRequest, Ttls)>,
+    ) -> Vec<Outcome<Response>> {
+        unreachable!("{NEEDS_REAL_NODE}")
+    }
+
+    async fn resume_watch(
+        self,
+        context: Context,
+        watch: WatchRequest,
+        timeout_ms: u32,
+    ) -> Vec<Outcome<Response>> {
+        self.execute(context, vec![TimedRequest { timeout_ms, request: Request::Watch(watch) }])
+            .await
     }
 }
 
@@ -515,9 +540,9 @@ impl Handler {
         }
     }
 
-    async fn handle(&self, request: TimedRequest) -> Result<Response, WireError> {
+    async fn handle(&self, request: TimedRequest) -> Result<Response, Fault> {
         if let Request::Admin(AdminRequest::Inspect { .. }) = request.request {
-            return Err(WireError::Timeout { node: self.id });
+            return Err(Fault::Timeout { node: self.id });
         }
         let node = self.fake.node(self.id);
         self.fake.cluster.seen.lock().push(Seen { node: self.id, request: request.clone() });
@@ -526,7 +551,7 @@ impl Handler {
         let always = node.always.lock().clone();
         let act = act.or(always.filter(|act| match act {
             Act::Lie => is_put(&request.request),
-            Act::Fail(WireError::SessionExpired { .. }) => !is_registration(&request.request),
+            Act::Fail(Fault::SessionExpired { .. }) => !is_registration(&request.request),
             Act::Fail(_)
             | Act::Cut
             | Act::ApplyAndCut
@@ -540,7 +565,7 @@ impl Handler {
         self.act(act.unwrap_or(Act::Apply), request.request).await
     }
 
-    async fn act(&self, act: Act, request: Request) -> Result<Response, WireError> {
+    async fn act(&self, act: Act, request: Request) -> Result<Response, Fault> {
         match act {
             Act::Apply => self.perform(request),
             Act::Fail(error) => Err(error),
@@ -567,12 +592,12 @@ impl Handler {
         }
     }
 
-    async fn cut(&self) -> Result<Response, WireError> {
+    async fn cut(&self) -> Result<Response, Fault> {
         self.fake.node(self.id).cut.notify_waiters();
         std::future::pending().await
     }
 
-    fn perform(&self, request: Request) -> Result<Response, WireError> {
+    fn perform(&self, request: Request) -> Result<Response, Fault> {
         let cluster = &self.fake.cluster;
         let mut store = cluster.store.lock();
         match request {

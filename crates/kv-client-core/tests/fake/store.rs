@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use raft_rpc::{Condition, KeyRange, KeyValue, Response, WireError, WriteOperation, WriteRequest};
+use kv_types::{Condition, Fault, KeyRange, KeyValue, Response, WriteOperation, WriteRequest};
 
 use super::{NEEDS_REAL_NODE, Store};
 
@@ -13,10 +13,10 @@ impl Store {
         Self { revision: 1, next_session: 100, ..Self::default() }
     }
 
-    pub(super) fn read_revision(&self, wanted: Option<u64>, node: u64) -> Result<u64, WireError> {
+    pub(super) fn read_revision(&self, wanted: Option<u64>, node: u64) -> Result<u64, Fault> {
         match wanted {
             Some(requested) if requested > self.revision => {
-                Err(WireError::FutureRevision { node, requested, current: self.revision })
+                Err(Fault::FutureRevision { node, requested, current: self.revision })
             }
             Some(requested) => Ok(requested),
             None => Ok(self.revision),
@@ -45,7 +45,7 @@ impl Store {
         write: WriteRequest,
         node: u64,
         value_limit: usize,
-    ) -> Result<Response, WireError> {
+    ) -> Result<Response, Fault> {
         if write.operation == WriteOperation::RegisterSession {
             self.next_session += 1;
             self.registered += 1;
@@ -55,7 +55,7 @@ impl Store {
         if let WriteOperation::Put { value, .. } = &write.operation
             && value.len() > value_limit
         {
-            return Err(WireError::TooLarge {
+            return Err(Fault::TooLarge {
                 node,
                 what: "value".to_owned(),
                 size: value.len() as u64,
@@ -65,7 +65,7 @@ impl Store {
         }
         let Some(tag) = write.tag else { return Ok(self.apply(write.operation)) };
         let Some(session) = self.sessions.get_mut(&tag.session) else {
-            return Err(WireError::SessionExpired { session: tag.session });
+            return Err(Fault::SessionExpired { session: tag.session });
         };
         session.retain(|sequence, _| *sequence >= tag.lowest_unacknowledged);
         if let Some(first) = session.get(&tag.sequence) {

@@ -294,7 +294,7 @@ impl AuthContext {
             }
             if !self.user_has(user, need) {
                 self.denials.iter().for_each(|denials| denials.record(user, need));
-                return Err(access.denied(node, user, need).into());
+                return Err(access.denied(node, user, need));
             }
         }
         Ok(())

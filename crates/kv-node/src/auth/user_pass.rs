@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kv_state::{StateReader, command};
-use kv_types::{GetRequest, WireError, WriteRequest};
+use kv_types::{Fault, GetRequest, WriteRequest};
 
 use super::{AuthContext, Principal};
 use crate::base::read_request::ReadRequest;
@@ -24,7 +24,7 @@ impl UserPass {
     ///
     /// # Errors
     /// The write is denied.
-    pub fn command(&self, request: &WriteRequest) -> Result<Bytes, WireError> {
+    pub fn command(&self, request: &WriteRequest) -> Result<Bytes, Fault> {
         let command = command::encode(request);
         self.0.check_command(&command, command::returns_previous(request))?;
         Ok(self.0.attribute(command))
@@ -34,15 +34,15 @@ impl UserPass {
     ///
     /// # Errors
     /// The read is denied.
-    pub fn check_read(&self, request: &GetRequest) -> Result<(), WireError> {
-        Ok(self.0.check_read(&ReadRequest::Get(request.clone()))?)
+    pub fn check_read(&self, request: &GetRequest) -> Result<(), Fault> {
+        self.0.check_read(&ReadRequest::Get(request.clone()))
     }
 
     /// Authorizes a read again after it has run.
     ///
     /// # Errors
     /// The permission has been withdrawn.
-    pub fn check_answer(&self, request: &GetRequest) -> Result<(), WireError> {
-        Ok(self.0.recheck_read(&ReadRequest::Get(request.clone()))?)
+    pub fn check_answer(&self, request: &GetRequest) -> Result<(), Fault> {
+        self.0.recheck_read(&ReadRequest::Get(request.clone()))
     }
 }

@@ -2,7 +2,7 @@
 
 use kv_replica::{PeerPins, PeerRefused};
 use kv_state::level::Level;
-use kv_types::Levels;
+use kv_types::{Levels, NEWEST_VERSION};
 use raft_core::NodeId;
 use raft_rpc::{Hello, Refusal, Refused};
 
@@ -55,8 +55,8 @@ fn check_level(node: NodeId, theirs: &Hello, in_force: Level) -> Result<(), Refu
     if theirs.levels.unwrap_or(Levels::UNNAMED).highest >= in_force.get() {
         return Ok(());
     }
-    // Release 0.1.0 displays the versions; later releases display the advice.
-    let (found, supported) = (theirs.versions.highest, in_force.protocol_version());
+    // Only the advice is displayed.
+    let (found, supported) = (theirs.versions.highest, NEWEST_VERSION);
     Err(Refused {
         refusal: Refusal::Version { found: found.into(), supported: supported.into() },
         advice: Some(format!(
@@ -69,21 +69,19 @@ fn check_level(node: NodeId, theirs: &Hello, in_force: Level) -> Result<(), Refu
 #[cfg(test)]
 mod tests {
     use kv_state::level;
-    use kv_types::Versions;
     use raft_rpc::{ClusterId, Purpose, StorageId};
 
     use super::*;
 
     #[test]
-    fn old_peer_is_refused_with_compatible_error() {
+    fn peer_without_the_level_is_refused() {
         let node = NodeId::new(3).unwrap();
         let new = Hello::of_node(node, ClusterId(1), 0, StorageId(3), Purpose::Raft);
         let new = Hello { levels: Some(level::told(Level::TWO, Level::ONE)), ..new };
-        let old = Hello { versions: Versions::UNNAMED, levels: None, ..new.clone() };
+        let old = Hello { levels: None, ..new.clone() };
         assert_eq!(check_level(node, &old, Level::ONE), Ok(()));
         assert_eq!(check_level(node, &new, Level::TWO), Ok(()));
         let refused = check_level(node, &old, Level::TWO).unwrap_err();
-        assert_eq!(refused.refusal.to_string(), "speaks protocol version 6, supported is 7");
         assert_eq!(
             refused.to_string(),
             "this cluster is at level 2: install release 0.2.0 or newer on node 3"

@@ -3,12 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use kv_net::Connector;
-use kv_types::{AdminRequest, NodeQuery, NodeReply, Outcome, Response, Since as _, Success};
+use kv_types::{AdminRequest, NodeQuery, NodeReply, Outcome, Response, Success};
 use raft_core::NodeId;
-use raft_rpc::{
-    ConnectOptions, Connection, Hello,
-    nodes::{AnyLeader, call_within, connect_leader},
-};
+use raft_rpc::{ConnectOptions, Connection, Hello, LeaderClient, call_within, connect_leader};
 use tarpc::client::RpcError;
 use tokio::{sync::Semaphore, time::timeout};
 
@@ -34,20 +31,16 @@ impl Dialer {
         Self { connector, permits: Semaphore::new(CONNECTIONS_MAX) }
     }
 
-    /// Sends one request to a peer. Returns `None` if it completes the handshake, but is too old for the request.
+    /// Sends one request to a peer.
     pub(crate) async fn call(
         &self,
         target: Target<'_>,
         request: AdminRequest,
-    ) -> Result<Option<Response>, String> {
-        let call = |client: AnyLeader, version| async move {
-            if version < request.since() {
-                return Ok(None);
-            }
+    ) -> Result<Response, String> {
+        let call = |client: LeaderClient| async move {
             let outcome =
-                call_within(TIMEOUT, |context| client.administer(context, request, TIMEOUT_MS))
-                    .await?;
-            Ok(Some(outcome.and_then(Success::into_response)))
+                call_within(TIMEOUT, |context| client.administer(context, request, TIMEOUT_MS));
+            Ok(outcome.await?.and_then(Success::into_response))
         };
         self.exchange(target, TIMEOUT, call).await
     }
@@ -57,32 +50,32 @@ impl Dialer {
         &self,
         target: Target<'_>,
         query: NodeQuery,
-    ) -> Result<Option<NodeReply>, String> {
-        let call = |client: AnyLeader, _version| async move {
+    ) -> Result<NodeReply, String> {
+        let call = |client: LeaderClient| async move {
             call_within(QUERY_TIMEOUT, |context| client.query(context, query)).await
         };
         self.exchange(target, QUERY_TIMEOUT, call).await
     }
 
-    async fn exchange<T, F: Future<Output = Result<Option<Outcome<T>>, RpcError>>>(
+    async fn exchange<T, F: Future<Output = Result<Outcome<T>, RpcError>>>(
         &self,
         (hello, peer, address): Target<'_>,
         limit: Duration,
-        call: impl FnOnce(AnyLeader, u16) -> F,
-    ) -> Result<Option<T>, String> {
+        call: impl FnOnce(LeaderClient) -> F,
+    ) -> Result<T, String> {
         let exchange = async {
             let Self { connector, permits } = self;
             let _permit = permits.acquire().await;
             let options = ConnectOptions::default();
-            let (Connection { client, dispatch, version, .. }, _backlog) =
+            let (Connection { client, dispatch, .. }, _backlog) =
                 connect_leader(&**connector, address, hello, peer, &options)
                     .await
                     .map_err(|error| error.to_string())?;
             kv_runtime::select! {
                 biased;
-                response = call(client.clone(), version) => {
+                response = call(client.clone()) => {
                     let response = response.map_err(|error| error.to_string())?;
-                    response.transpose().map_err(|error| error.to_string())
+                    response.map_err(|error| error.to_string())
                 }
                 _closed = dispatch => Err("the connection was closed".to_owned()),
             }

@@ -15,14 +15,12 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use kv_net::Connector;
-use kv_state::{Footprint, command::reports_revision};
-use kv_types::{
-    AdminRequest, CLIENT_FRAME_BYTES, Fault, Outcome, Overload, Threshold, first_release,
-};
+use kv_state::Footprint;
+use kv_types::{AdminRequest, CLIENT_FRAME_BYTES, Fault, Outcome, Overload, Threshold};
 use raft_core::NodeId;
 use raft_rpc::{
-    ConnectOptions, Connection, FrameError, Purpose,
-    nodes::{AnyLeader, SendBacklog, Write, call_within, connect_leader},
+    ConnectOptions, Connection, LeaderClient, Purpose, SendBacklog, Write, call_within,
+    connect_leader,
 };
 use tarpc::client::RpcError;
 use tokio::{
@@ -167,7 +165,7 @@ impl ForwardTask {
 
 impl Route {
     /// Connects to the peer, unless another node takes the lead first.
-    pub(super) async fn connect(&self) -> Option<(Connection<AnyLeader>, SendBacklog)> {
+    pub(super) async fn connect(&self) -> Option<(Connection<LeaderClient>, SendBacklog)> {
         // A frozen leader accepts the connection, and then lets the handshake time out.
         kv_runtime::select! {
             connection = self.dial() => connection,
@@ -175,7 +173,7 @@ impl Route {
         }
     }
 
-    async fn dial(&self) -> Option<(Connection<AnyLeader>, SendBacklog)> {
+    async fn dial(&self) -> Option<(Connection<LeaderClient>, SendBacklog)> {
         let ours = self.cluster.hello(Purpose::Forward);
         let known = self.cluster.current().peer(self.peer).cloned();
         for address in known.into_iter().flat_map(|peer| peer.candidates()) {
@@ -246,7 +244,7 @@ impl Lane {
     /// Forwards jobs until the connection or the Raft link ends, or the peer loses leadership with calls in flight.
     async fn session(
         &mut self,
-        connection: Connection<AnyLeader>,
+        connection: Connection<LeaderClient>,
         backlog: &SendBacklog,
         jobs: &mut Vec<ForwardJob>,
     ) {
@@ -324,7 +322,7 @@ fn next_batch(jobs: &mut Vec<ForwardJob>, bytes_max: usize) -> Option<Vec<Forwar
 async fn forward_batch(
     cluster: Arc<ClusterHandle>,
     peer: NodeId,
-    client: AnyLeader,
+    client: LeaderClient,
     jobs: Vec<ForwardJob>,
 ) {
     let now = Instant::now();
@@ -357,9 +355,8 @@ async fn forward_batch(
         return;
     }
     cluster.telemetry.metrics.forwarded.add(batch.len() as u64);
-    let call = call_within(longest + GRACE, |context| {
-        client.write(context, batch, millis(longest), reports_revision)
-    });
+    let call =
+        call_within(longest + GRACE, |context| client.write(context, batch, millis(longest)));
     let answer = kv_runtime::select! {
         biased;
         answer = call => answer,
@@ -395,12 +392,9 @@ fn fill(
         Ok(answers) => {
             unknown(format!("node {peer} gave {} answers to {} writes", answers.len(), slots.len()))
         }
-        // Not sent: the leader does not support the message, or it exceeds the frame limit.
-        Err(RpcError::Send(error)) => match error.downcast_ref() {
-            Some(FrameError::TooNew { since, .. }) => leader_too_old(cluster, peer, *since),
-            Some(_) | None => Fault::BadInput {
-                reason: format!("the write cannot be handed to node {peer}: {error}"),
-            },
+        // Not sent: it exceeds the frame limit.
+        Err(RpcError::Send(error)) => Fault::BadInput {
+            reason: format!("the write cannot be handed to node {peer}: {error}"),
         },
         Err(RpcError::Shutdown | RpcError::Channel(_)) => unknown(format!(
             "node {peer} leads no more, or the connection to it was lost, after send"
@@ -410,16 +404,5 @@ fn fill(
     };
     for slot in slots {
         slot.fill(Err(error.clone()));
-    }
-}
-
-/// Returns the error for a request that needs protocol version `since`, which `leader` does not support.
-fn leader_too_old(cluster: &ClusterHandle, leader: NodeId, since: u16) -> Fault {
-    let known = cluster.current();
-    let release = known.peer(leader).map(|peer| peer.link.status().release).unwrap_or_default();
-    Fault::Unsupported {
-        node: cluster.local.node(),
-        reason: format!("node {leader} leads and runs release {release}, which cannot do this"),
-        advice: format!("install release {} or newer on node {leader}", first_release(since)),
     }
 }

@@ -12,10 +12,7 @@ use futures::{StreamExt as _, stream::FuturesUnordered};
 use kv_state::access::LiveAccess;
 use kv_types::{FORWARDED_READS_VERSION, Fault, Outcome, Overload, Response, Threshold};
 use raft_core::{LogIndex, NodeId, codec::decode_membership};
-use raft_rpc::{
-    Connection,
-    nodes::{LeaderClient, Reads, call_within},
-};
+use raft_rpc::{Connection, LeaderClient, Reads, call_within};
 use tokio::{
     sync::{Mutex, mpsc},
     time::Instant,
@@ -115,7 +112,6 @@ impl ReadLane {
         while self.woken.recv().await.is_some() {
             if let Some((Connection { client, dispatch, .. }, _backlog)) =
                 self.route.connect().await
-                && let Some(client) = client.into_typed()
             {
                 self.serve(client, dispatch).await;
             }

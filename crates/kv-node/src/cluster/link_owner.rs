@@ -4,10 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use kv_replica::{PeerPins, ReplicaFailure, ReplicaInput};
-use raft_core::{
-    LogIndex, NodeId, RoleKind, Term,
-    peer::{Message, Packet},
-};
+use raft_core::{Envelope, LogIndex, Message, NodeId, RoleKind, Term};
 use raft_rpc::{Hello, LinkOwner, Purpose, Refusal, Refused};
 use tokio::time::Instant;
 
@@ -144,11 +141,8 @@ impl LinkOwner for Owner {
             && node == self.cluster.local.node()
         {
             let msg = Message::Removed { at: LogIndex(at) };
-            let packet = Packet { from: peer, to: self.cluster.local.id, term: Term(0), msg };
-            self.cluster
-                .consensus
-                .queue
-                .push(Work::Messages { batch: vec![packet], is_legacy: false });
+            let envelope = Envelope { from: peer, to: self.cluster.local.id, term: Term(0), msg };
+            self.cluster.consensus.queue.push(Work::Messages(vec![envelope]));
         }
     }
 }

@@ -207,23 +207,19 @@ impl ClusterHandle {
         peer.dialer.call((&hello, peer.id, address), AdminRequest::Inspect { node }).await.is_ok()
     }
 
-    /// Sends a diagnostic request to a peer. Returns `None` if the peer is too old for it.
+    /// Sends a diagnostic request to a peer.
     pub(crate) async fn diagnose(
         &self,
         peer: &Peer,
         request: AdminRequest,
-    ) -> Result<Option<Response>, String> {
+    ) -> Result<Response, String> {
         peer.dialer
             .call((&self.hello(Purpose::Forward), peer.id, &peer.link.status().address), request)
             .await
     }
 
     /// Like [`diagnose`](Self::diagnose), for a query.
-    pub(crate) async fn query(
-        &self,
-        peer: &Peer,
-        query: NodeQuery,
-    ) -> Result<Option<NodeReply>, String> {
+    pub(crate) async fn query(&self, peer: &Peer, query: NodeQuery) -> Result<NodeReply, String> {
         peer.dialer
             .query((&self.hello(Purpose::Forward), peer.id, &peer.link.status().address), query)
             .await

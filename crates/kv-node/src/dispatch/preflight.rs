@@ -17,7 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use kv_replica::Proposal;
-use kv_state::{Budget, Footprint, NOBODY, Reads, StateReader, UserId, command::signer_of};
+use kv_state::{Budget, Footprint, NOBODY, StateReader, UserId, command::signer_of};
 use kv_types::{Fault, Overload, Threshold};
 use parking_lot::Mutex;
 use tokio::{
@@ -231,8 +231,7 @@ impl Preflight {
         while self.state.is_damaged() {
             let (state, command) = (self.state.clone(), command.clone());
             let permit = self.fast_lane.acquire().await;
-            let checked =
-                kv_runtime::spawn_blocking(move || Reads(&state).check_readable(&command)).await;
+            let checked = kv_runtime::spawn_blocking(move || state.check_readable(&command)).await;
             drop(permit);
             match checked {
                 Ok(Err(_damaged)) if Instant::now() + REPAIR_POLL < deadline => {

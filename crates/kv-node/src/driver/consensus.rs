@@ -21,7 +21,7 @@
 use std::{ops::ControlFlow, sync::Arc};
 
 use kv_replica::{
-    Consensus, Outbox, Outputs, Plan, ReplicaInput, SetAside,
+    Consensus, Outputs, Plan, ReplicaInput, SetAside,
     pipeline::{Freshness, HeldWrites},
     takeover::Standing,
 };
@@ -30,8 +30,7 @@ use kv_state::level::{self, Level};
 use kv_telemetry::Telemetry;
 use kv_types::{AdminRequest, AdminResponse, Fault, MemberChange, Outcome, Response};
 use raft_core::{
-    LogIndex, MembershipChange, Micros, NodeId, RoleKind, SnapshotMeta,
-    peer::{Message, Packet},
+    Envelope, LogIndex, MembershipChange, Message, Micros, NodeId, RoleKind, SnapshotMeta,
 };
 use raft_log::{FetchJob, LogJob};
 use tokio::{sync::oneshot, time::Instant};
@@ -118,9 +117,8 @@ pub(crate) struct ConsensusDriver {
     held: HeldWrites<Waiter>,
     freshness: Freshness,
     out: Outputs<Waiter>,
-    outbox: Outbox<Waiter>,
     /// Outgoing messages by peer, reused.
-    outgoing: Vec<Vec<Packet>>,
+    outgoing: Vec<Vec<Envelope>>,
     reads: Vec<Waiter>,
     /// Requests for the metadata of a snapshot at an index.
     metas: Vec<(LogIndex, oneshot::Sender<Option<SnapshotMeta>>)>,
@@ -154,10 +152,10 @@ impl Driver for ConsensusDriver {
         }
         if !self.reads.is_empty() {
             let reads = std::mem::take(&mut self.reads);
-            self.consensus.input(now, ReplicaInput::Read(reads));
+            self.consensus.handle(now, ReplicaInput::Read(reads));
         }
         if now >= self.consensus.deadline() {
-            self.consensus.input(now, ReplicaInput::Timer);
+            self.consensus.handle(now, ReplicaInput::Timer);
         }
         let role = self.handle.role();
         if role.role == RoleKind::Leader {
@@ -210,7 +208,6 @@ impl ConsensusDriver {
             held: HeldWrites::new(Waiter::is_abandoned),
             freshness: Freshness::new(handles.local.heartbeat, handles.local.disk_stall),
             out: Outputs::new(),
-            outbox: Outbox::default(),
             outgoing: Vec::new(),
             reads: Vec::new(),
             metas: Vec::new(),
@@ -233,13 +230,13 @@ impl ConsensusDriver {
         let change = change.or_else(|| self.promotions.due(now, membership, with_space));
         if let Some(change) = change {
             self.consensus
-                .input(now, ReplicaInput::ChangeMembership { plan: change.into(), waiter });
+                .handle(now, ReplicaInput::ChangeMembership { plan: change.into(), waiter });
         } else if let Some(to) = self
             .bootstrap
             .due(now, &self.gate.applied(), membership, || self.peers.cluster().programs())
         {
             let programs = self.peers.cluster().programs();
-            self.consensus.input(now, ReplicaInput::RaiseLevel { to, programs, waiter });
+            self.consensus.handle(now, ReplicaInput::RaiseLevel { to, programs, waiter });
         }
     }
 
@@ -262,8 +259,8 @@ impl ConsensusDriver {
     fn flush(&mut self) -> bool {
         let now = self.local.clock.now();
         self.consensus.set_wall_clock(now, kv_runtime::unix_time());
-        self.consensus.flush_into(now, &mut self.out, &mut self.outbox);
-        if self.outbox.needs_comparison {
+        self.consensus.flush(now, &mut self.out);
+        if self.out.needs_comparison {
             self.handle.comparison_requested.notify_one();
         }
         self.handle.set_durable_commit(self.consensus.durable_commit());
@@ -277,16 +274,13 @@ impl ConsensusDriver {
     fn handle(&mut self, item: Work) -> bool {
         let (now, node) = (self.local.clock.now(), self.local.node());
         match item {
-            Work::Input(input) => self.consensus.input(now, input),
-            Work::Messages { batch, is_legacy } => {
-                for mut message in batch {
-                    if is_legacy {
-                        message = self.consensus.interpret(message);
-                    }
+            Work::Input(input) => self.consensus.handle(now, input),
+            Work::Messages(batch) => {
+                for message in batch {
                     if self.roll_call.admits(now, &mut self.consensus, &message) {
                         self.record_round_trip(&message);
                         self.elections.on_message(&message, &self.telemetry);
-                        self.consensus.input(now, ReplicaInput::Packet(message));
+                        self.consensus.handle(now, ReplicaInput::Message(message));
                     }
                 }
             }
@@ -322,7 +316,7 @@ impl ConsensusDriver {
             Work::Disconnected(peer) => {
                 if self.peers.disconnected(peer) {
                     self.elections.on_disconnected(peer);
-                    self.consensus.input(now, ReplicaInput::PeerDisconnected(peer));
+                    self.consensus.handle(now, ReplicaInput::PeerDisconnected(peer));
                 }
             }
             // The caller may have given up.
@@ -413,7 +407,7 @@ impl ConsensusDriver {
                 return waiter.answer(Err(Fault::BadInput { reason }));
             }
         };
-        self.consensus.input(self.local.clock.now(), input);
+        self.consensus.handle(self.local.clock.now(), input);
     }
 
     /// Returns the membership change to propose, or the response if there is nothing to propose.
@@ -431,7 +425,7 @@ impl ConsensusDriver {
             {
                 match level::check(self.local.node(), Level::FOUR, self.gate.applied().level) {
                     Ok(()) => ControlFlow::Continue(plan),
-                    Err(error) => ControlFlow::Break(Err(error.into())),
+                    Err(error) => ControlFlow::Break(Err(error)),
                 }
             }
             Ok(plan) if !plan.change.0.is_empty() => ControlFlow::Continue(plan),
@@ -479,7 +473,7 @@ impl ConsensusDriver {
             self.elections.on_role(&self.local, event);
             roles::publish(self.local.node(), &self.handle, event);
         }
-        for (waiter, answer) in self.outbox.outcomes.drain(..) {
+        for (waiter, answer) in out.answers.drain(..) {
             match waiter {
                 Waiter::Probe => self.freshness.finish_probe(self.local.clock.now(), None),
                 Waiter::Write(_) | Waiter::Forwarded(_) | Waiter::Read(_) | Waiter::Internal => {
@@ -516,36 +510,36 @@ impl ConsensusDriver {
 
     /// Sends one batch per peer. If a link rejects its batch, the peer is reported as unreachable.
     fn send(&mut self) {
-        if self.outbox.packets.is_empty() {
+        if self.out.send.is_empty() {
             return;
         }
         let now = self.local.clock.now();
         let peers = self.peers.cluster().peers();
         self.outgoing.resize_with(peers.len(), Vec::new);
-        for packet in self.outbox.packets.drain(..) {
-            self.elections.on_message(&packet, &self.telemetry);
-            let to = packet.to;
-            if self.elections.begins_handover(&packet) {
+        for envelope in self.out.send.drain(..) {
+            self.elections.on_message(&envelope, &self.telemetry);
+            let to = envelope.to;
+            if self.elections.begins_handover(&envelope) {
                 self.elections.record_handover(&self.local, &self.consensus.status(), to);
             }
             let position = peers.binary_search_by_key(&to, |peer| peer.id).ok();
             match position.and_then(|position| self.outgoing.get_mut(position)) {
-                Some(batch) => batch.push(packet),
+                Some(batch) => batch.push(envelope),
                 // The peer was just added, or has been removed.
-                None => self.consensus.input(now, ReplicaInput::PeerUnreachable(to)),
+                None => self.consensus.handle(now, ReplicaInput::PeerUnreachable(to)),
             }
         }
         for (peer, batch) in peers.iter().zip(&mut self.outgoing) {
             let messages = batch.len() as u64;
-            if messages > 0 && peer.link.send_packets(std::mem::take(batch)).is_err() {
+            if messages > 0 && peer.link.send(std::mem::take(batch)).is_err() {
                 *self.telemetry.metrics.send_failures.lock().entry(peer.id).or_default() +=
                     messages;
-                self.consensus.input(now, ReplicaInput::PeerUnreachable(peer.id));
+                self.consensus.handle(now, ReplicaInput::PeerUnreachable(peer.id));
             }
         }
     }
 
-    fn record_round_trip(&self, message: &Packet) {
+    fn record_round_trip(&self, message: &Envelope) {
         if let Message::AppendOk { echo, .. } = &message.msg
             && self.handle.is_leader()
             && message.term == self.handle.role().term

@@ -2,10 +2,7 @@
 
 use kv_replica::ReplicaStatus;
 use kv_telemetry::Telemetry;
-use raft_core::{
-    NodeId, RoleChange, Term, VoteKind,
-    peer::{Message, Packet},
-};
+use raft_core::{Envelope, Message, NodeId, RoleChange, Term, VoteKind};
 
 use crate::base::{events::EventKind, local::LocalNode};
 
@@ -26,7 +23,7 @@ pub(super) struct Elections {
 
 impl Elections {
     /// Observes a message in either direction.
-    pub(super) fn on_message(&mut self, message: &Packet, telemetry: &Telemetry) {
+    pub(super) fn on_message(&mut self, message: &Envelope, telemetry: &Telemetry) {
         let Message::Vote { kind, .. } = message.msg else { return };
         match kind {
             VoteKind::Real if message.term > self.unplanned => {
@@ -47,7 +44,7 @@ impl Elections {
     }
 
     /// Returns whether `message` is the first by which this node transfers its leadership.
-    pub(super) fn begins_handover(&mut self, message: &Packet) -> bool {
+    pub(super) fn begins_handover(&mut self, message: &Envelope) -> bool {
         matches!(message.msg, Message::TimeoutNow { .. })
             && std::mem::replace(&mut self.handed_over, message.term) < message.term
     }

@@ -10,9 +10,7 @@ use kv_state::level::Level;
 use kv_telemetry::jobs::Job;
 use kv_types::{RepairRequest, RepairResponse};
 use raft_core::NodeId;
-use raft_rpc::{
-    ConnectOptions, Purpose, Repairs, RepairsClient, connect_repairs, nodes::call_within,
-};
+use raft_rpc::{ConnectOptions, Purpose, Repairs, RepairsClient, call_within, connect_repairs};
 use tarpc::context::Context;
 use tokio::{runtime::Handle, sync::oneshot, time::Instant};
 

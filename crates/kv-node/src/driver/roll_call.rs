@@ -13,7 +13,7 @@ use kv_replica::{
 };
 use kv_state::level::Level;
 use kv_telemetry::jobs::Job;
-use raft_core::{FatalError, LogPos, Micros, NodeId, peer::Packet};
+use raft_core::{Envelope, FatalError, LogPos, Micros, NodeId};
 use raft_rpc::{Hello, LinkStatus, Purpose, handshake};
 use tokio::{
     io::BufReader,
@@ -77,9 +77,9 @@ impl RollCallDriver {
         &mut self,
         now: Micros,
         consensus: &mut Consensus<Waiter>,
-        packet: &Packet,
+        envelope: &Envelope,
     ) -> bool {
-        self.roll_call.admits(now, consensus, packet)
+        self.roll_call.admits(now, consensus, envelope)
     }
 
     /// Stops consensus if the roll call demands it. It then blocks on the disk, which no longer delays anything.

@@ -6,7 +6,7 @@ use kv_net::Connector;
 use kv_replica::snapshot::{SnapshotAnswer, SnapshotQuestion};
 use kv_types::{SnapshotAsk, SnapshotPart};
 use raft_core::NodeId;
-use raft_rpc::{ConnectOptions, Purpose, SnapshotsClient, connect_snapshots, nodes::call_within};
+use raft_rpc::{ConnectOptions, Purpose, SnapshotsClient, call_within, connect_snapshots};
 use tokio::{sync::mpsc, time::Instant};
 
 use crate::{base::inbox::Inbox, cluster::ClusterHandle, driver::snapshots::SnapshotWork};

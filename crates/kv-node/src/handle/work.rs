@@ -8,7 +8,7 @@ use kv_replica::{
     takeover::{Lineage, Standing},
 };
 use kv_types::{AdminRequest, Fault};
-use raft_core::{LogIndex, LogPos, NodeId, SnapshotMeta, peer::Packet};
+use raft_core::{Envelope, LogIndex, LogPos, NodeId, SnapshotMeta};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
@@ -22,12 +22,7 @@ pub(crate) enum Work {
     /// Input that is passed to the replica unchanged.
     Input(ReplicaInput<Waiter>),
     /// A batch of messages whose sender has been verified.
-    Messages {
-        /// The messages.
-        batch: Vec<Packet>,
-        /// Whether they have arrived in their released form, and have yet to be interpreted.
-        is_legacy: bool,
-    },
+    Messages(Vec<Envelope>),
     /// The writes of one call.
     Propose {
         /// The writes.

@@ -95,7 +95,7 @@ async fn find_detour(
 /// Returns the status of `node`, as `via` reports it.
 async fn status(monitor: &Monitor, via: &Peer, node: NodeId) -> Option<NodeStatus> {
     let response = monitor.cluster.diagnose(via, AdminRequest::Inspect { node: node.get() }).await;
-    let Response::Admin(AdminResponse::Inspected(Inspection::Report(report))) = response.ok()??
+    let Response::Admin(AdminResponse::Inspected(Inspection::Report(report))) = response.ok()?
     else {
         return None;
     };

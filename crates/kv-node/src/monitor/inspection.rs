@@ -25,8 +25,8 @@ pub async fn inspect(monitor: &Monitor, node: u64) -> Inspection {
         };
     }
     match monitor.cluster.diagnose(&peer, AdminRequest::Inspect { node }).await {
-        Ok(Some(Response::Admin(AdminResponse::Inspected(inspection)))) => inspection,
-        Ok(Some(_) | None) => Inspection::Connected { release: link.release, levels: link.levels },
+        Ok(Response::Admin(AdminResponse::Inspected(inspection))) => inspection,
+        Ok(_) => Inspection::Connected { release: link.release, levels: link.levels },
         Err(reason) => Inspection::Unreachable(reason),
     }
 }

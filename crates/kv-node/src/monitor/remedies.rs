@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use kv_replica::{RESUME_PERCENT, Usage};
-use kv_state::{Reads, access::Rules, command};
+use kv_state::{access::Rules, command};
 use kv_telemetry::holds::Holds;
 use tokio::{
     sync::Mutex,
@@ -122,7 +122,7 @@ impl Monitor {
     /// Measures the history between two revisions. History that cannot be read counts as nothing, and so is kept.
     async fn history_bytes(&self, revisions: (u64, u64)) -> u64 {
         let (state, lifecycle) = (self.state.clone(), Arc::clone(&self.local.lifecycle));
-        let measure = move || Reads(&state).history_bytes(revisions, || lifecycle.is_stopping());
+        let measure = move || state.history_bytes(revisions, || lifecycle.is_stopping());
         kv_runtime::spawn_blocking(measure).await.ok().and_then(Result::ok).unwrap_or(0)
     }
 

@@ -11,10 +11,7 @@ use futures::future::join_all;
 use kv_replica::ReplicaInput;
 use kv_runtime::spawn_blocking;
 use raft_core::NodeId;
-use raft_rpc::{
-    ConnectOptions, Purpose,
-    nodes::{LeaderClient, Speed, call_within, connect_leader},
-};
+use raft_rpc::{ConnectOptions, LeaderClient, Purpose, Speed, call_within, connect_leader};
 use tokio::{
     runtime::Handle,
     time::{Instant, sleep, timeout, timeout_at},
@@ -196,7 +193,7 @@ async fn connect_to_voters(monitor: &Monitor, leader: NodeId) -> Vec<(NodeId, Le
         let dial = connect_leader(&*peer.dialer.connector, &link.address, hello, id, options);
         let (connection, _backlog) = timeout(TIMEOUT, dial).await.ok()?.ok()?;
         drop(kv_runtime::spawn(connection.dispatch));
-        Some((id, connection.client.into_typed()?))
+        Some((id, connection.client))
     };
     join_all(voters(monitor).into_iter().map(connect)).await.into_iter().flatten().collect()
 }

@@ -147,7 +147,7 @@ impl Monitor {
         let mut alarms = self.own_alarms(replica);
         for link in links.iter().filter(|link| !link.connected) {
             if let Some(error) = &link.last_error {
-                alarms.push(kv_types::legacy::connection_alarm(link.peer, error));
+                alarms.push(kv_types::connection_alarm(link.peer, error));
             }
         }
         let dropped = self.telemetry.metrics.dropped_batches.get();

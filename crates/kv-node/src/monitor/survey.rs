@@ -38,8 +38,7 @@ pub async fn ask(monitor: &Arc<Monitor>, node: u64, query: NodeQuery) -> Result<
     if !link.connected {
         return Err(link.last_error.unwrap_or("not connected".to_owned()));
     }
-    let reply = monitor.cluster.query(&peer, query).await?;
-    reply.ok_or_else(|| format!("it runs release {}, which cannot do this", link.release))
+    monitor.cluster.query(&peer, query).await
 }
 
 /// Responds to a query about this node.

@@ -16,9 +16,8 @@ use kv_telemetry::Telemetry;
 use kv_types::Overload;
 use raft_core::NodeId;
 use raft_rpc::{
-    FrameError, Hello, Purpose, Refusal, Refused, Repairs as _, Snapshots as _,
-    nodes::{Accepted, serve_leader, serve_replication},
-    serve, server_transport,
+    AcceptedPeer, FrameError, Hello, Purpose, Refusal, Refused, Repairs as _, Snapshots as _,
+    serve, serve_leader, serve_peer, server_transport,
 };
 
 use self::{
@@ -238,14 +237,13 @@ impl PeerPort {
             }
         };
         match theirs.purpose {
-            Purpose::Raft => self.serve_raft(io, from, theirs, version, stop).await,
+            Purpose::Raft => self.serve_raft(io, from, theirs, stop).await,
             Purpose::Forward => {
-                let service = ForwardService::new(self, from, version);
+                let service = ForwardService::new(self, from);
                 let account = Arc::clone(&service.account);
                 let queue = Arc::clone(&self.consensus.queue);
-                let accepted = Accepted {
+                let accepted = AcceptedPeer {
                     io: account.meter(io),
-                    version,
                     max_frame_bytes: self.frames.client,
                     on_congestion: move || queue.push(ReplicaInput::SlowForwarding(from).into()),
                 };
@@ -297,7 +295,6 @@ impl PeerPort {
         io: Io,
         from: NodeId,
         theirs: &Hello,
-        version: u16,
         stop: impl Future<Output = ()>,
     ) -> Result<(), FrameError> {
         self.consensus.queue.push(Work::Connected { peer: from, address: theirs.address.clone() });
@@ -319,9 +316,9 @@ impl PeerPort {
         };
         let queue = Arc::clone(&self.consensus.queue);
         let on_congestion = move || queue.push(ReplicaInput::LinkCongested(from).into());
-        let accepted = Accepted { io, version, max_frame_bytes: self.frames.peer, on_congestion };
-        let service = PeerService::new(self, from, version, process);
-        let served = serve_replication(accepted, service, stop).await;
+        let accepted = AcceptedPeer { io, max_frame_bytes: self.frames.peer, on_congestion };
+        let service = PeerService::new(self, from, process);
+        let served = serve_peer(accepted, service, stop).await;
         // A stopping node closes its connections itself, which says nothing about the peer.
         if !self.local.lifecycle.is_winding_down() {
             self.consensus.queue.push(Work::Disconnected(from));

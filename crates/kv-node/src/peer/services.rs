@@ -13,11 +13,10 @@ use kv_state::{
 };
 use kv_telemetry::Telemetry;
 use kv_types::{
-    AdminRequest, Fault, NodeQuery, NodeReply, Outcome, Overload, Response, Success, TYPED_VERSION,
-    Threshold,
+    AdminRequest, Fault, NodeQuery, NodeReply, Outcome, Overload, Response, Success, Threshold,
 };
-use raft_core::{FlowKind, NodeId, codec::encode_membership_into, peer::Packet};
-use raft_rpc::nodes::{Leader, Reads, Replication, Speed, Write, packet_bytes};
+use raft_core::{Envelope, FlowKind, NodeId, codec::encode_membership_into};
+use raft_rpc::{Leader, Peer, Reads, Speed, Write, wire_bytes};
 use tarpc::context::Context;
 use tokio::time::{Instant, timeout_at};
 
@@ -38,9 +37,7 @@ use crate::{
 
 const LOG_TARGET: &str = "kv_server::server::peer_service";
 
-/// The protocol version from which a follower builds a withheld response itself. An older one retries the write.
-const REBUILDS_SINCE: u16 = 10;
-/// The size of the responses to a batch beyond which they are left to such a follower. It must read a frame before it can charge it.
+/// The size of the responses to a batch beyond which they are left to the follower, which builds them itself. It must read a frame before it can charge it.
 const FORWARDED_BYTES_MAX: Threshold = Threshold::new("forwarded response", 2 << 20).at_least(64);
 
 /// The service that receives the messages of one peer.
@@ -50,31 +47,24 @@ pub(crate) struct PeerService {
     consensus: Arc<ConsensusHandle>,
     telemetry: Arc<Telemetry>,
     from: NodeId,
-    version: u16,
     process: Option<ProcessConnection>,
 }
 
 impl PeerService {
     /// Creates the service for a connection from the peer `from`.
-    pub(crate) fn new(
-        port: &PeerPort,
-        from: NodeId,
-        version: u16,
-        process: Option<ProcessConnection>,
-    ) -> Self {
+    pub(crate) fn new(port: &PeerPort, from: NodeId, process: Option<ProcessConnection>) -> Self {
         Self {
             local: Arc::clone(&port.local),
             consensus: Arc::clone(&port.consensus),
             telemetry: Arc::clone(&port.telemetry),
             from,
-            version,
             process,
         }
     }
 }
 
-impl Replication for PeerService {
-    async fn deliver(self, _: Context, mut batch: Vec<Packet>, _is_probe: bool) {
+impl Peer for PeerService {
+    async fn deliver(self, _: Context, mut batch: Vec<Envelope>) {
         if let Some(process) = &self.process {
             process.on_message();
         }
@@ -88,8 +78,8 @@ impl Replication for PeerService {
                 "messages that name another sender or receiver are dropped"
             );
         }
-        let load = Load { items: batch.len(), bytes: batch.iter().map(packet_bytes).sum() };
-        let work = Work::Messages { batch, is_legacy: self.version < TYPED_VERSION };
+        let load = Load { items: batch.len(), bytes: batch.iter().map(wire_bytes).sum() };
+        let work = Work::Messages(batch);
         if self.consensus.queue.offer(Class::Peer, load, work).is_err() {
             self.telemetry.metrics.dropped_batches.add(1);
         }
@@ -105,26 +95,18 @@ pub(crate) struct ForwardService {
     monitor: Arc<Monitor>,
     from: NodeId,
     pub(crate) account: Arc<Account>,
-    /// The limit on the responses to a batch. The first one may exceed it.
-    bytes_max: usize,
 }
 
 impl ForwardService {
-    /// Creates the service for a connection from the peer `from`, with protocol `version`.
-    pub(crate) fn new(port: &PeerPort, from: NodeId, version: u16) -> Self {
+    /// Creates the service for a connection from the peer `from`.
+    pub(crate) fn new(port: &PeerPort, from: NodeId) -> Self {
         let account = Account::new(Arc::clone(&port.memory));
-        let bytes_max = if version >= REBUILDS_SINCE {
-            FORWARDED_BYTES_MAX.get()
-        } else {
-            TRANSACTION_BYTES_MAX
-        };
         Self {
             local: Arc::clone(&port.local),
             dispatcher: Arc::clone(&port.dispatcher),
             monitor: Arc::clone(&port.monitor),
             from,
             account,
-            bytes_max,
         }
     }
 
@@ -203,13 +185,15 @@ impl ForwardService {
     async fn limit_for(&self, results: &[Option<Outcome>]) -> usize {
         let responses = results.iter().flatten().flatten().filter_map(Success::response);
         // The first response is always sent.
-        if results.len() == 1 || responses.map(total_bytes).sum::<usize>() <= self.bytes_max {
-            return self.bytes_max;
+        if results.len() == 1
+            || responses.map(total_bytes).sum::<usize>() <= FORWARDED_BYTES_MAX.get()
+        {
+            return FORWARDED_BYTES_MAX.get();
         }
         let peers = Box::pin(self.monitor.replica_status()).await.peers;
         match peers.iter().any(|it| it.id == self.from && it.flow != FlowKind::Replicate) {
             true => TRANSACTION_BYTES_MAX,
-            false => self.bytes_max,
+            false => FORWARDED_BYTES_MAX.get(),
         }
     }
 

@@ -18,7 +18,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use kv_runtime::invariant;
-use kv_state::{Reads, StateReader, access::Access, jobs::Applied};
+use kv_state::{StateReader, access::Access, jobs::Applied};
 use kv_types::Overload;
 use parking_lot::Mutex;
 use raft_core::LogIndex;
@@ -113,7 +113,7 @@ impl ReadGate {
         }
         job.execute(|request, _account| match request {
             ReadRequest::Barrier => Some(Ok(CAUGHT_UP)),
-            ReadRequest::Get(get) => Reads(self.state.as_ref()?).get_in_memory(get),
+            ReadRequest::Get(get) => self.state.as_ref()?.get_in_memory(get),
             ReadRequest::Range(_)
             | ReadRequest::Transaction(..)
             | ReadRequest::Members

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_state::{LeaseView, Reads, ResponseAccount, StateReader, answer_bytes, read_on_account};
+use kv_state::{LeaseView, ResponseAccount, StateReader, answer_bytes, read_on_account};
 use kv_telemetry::Telemetry;
 use kv_types::{AdminResponse, Fault, Growing, Listed, Outcome, Overload, Response};
 use tokio::time::Instant;
@@ -98,11 +98,11 @@ impl Reader {
     ) -> Outcome<Response> {
         match request {
             ReadRequest::Barrier => Ok(CAUGHT_UP),
-            ReadRequest::Get(get) => Reads(&self.state).get(get),
-            ReadRequest::Range(range) => Reads(&self.state).range_until(range, Some(until)),
+            ReadRequest::Get(get) => self.state.get(get),
+            ReadRequest::Range(range) => self.state.range_until(range, Some(until)),
             ReadRequest::Changes(request, hold) => {
                 let pin = hold.as_ref().and_then(Hold::pin);
-                Reads(&self.state).changes_on_account(
+                self.state.changes_on_account(
                     request,
                     pin.as_ref(),
                     Some(until),
@@ -113,13 +113,13 @@ impl Reader {
             ReadRequest::Transaction(transaction, _) => {
                 read_on_account(&self.state, transaction, account)
             }
-            ReadRequest::Stamps(changes) => Reads(&self.state).stamps(changes),
-            ReadRequest::RevisionAt(unix_ms) => Reads(&self.state).revision_at(*unix_ms),
+            ReadRequest::Stamps(changes) => self.state.stamps(changes),
+            ReadRequest::RevisionAt(unix_ms) => self.state.revision_at(*unix_ms),
             ReadRequest::Backups => {
                 Ok(Response::Admin(AdminResponse::Backups(Growing(self.state.backups()))))
             }
             ReadRequest::Space(request) => Ok(Response::Admin(AdminResponse::Space(Growing(
-                Reads(&self.state).space(request, until)?,
+                self.state.space(request, until)?,
             )))),
             ReadRequest::Held(request) => {
                 Self { state: self.state.with_held_history(), ..self.clone() }
@@ -142,8 +142,8 @@ impl Reader {
             }
             ReadRequest::LockKeys(queue) => {
                 let keys = match queue {
-                    Some(queue) => Vec::from_iter(Reads(&self.state).lock_key_in(queue)?),
-                    None => Reads(&self.state).lock_keys(until)?,
+                    Some(queue) => Vec::from_iter(self.state.lock_key_in(queue)?),
+                    None => self.state.lock_keys(until)?,
                 };
                 Ok(Response::Admin(AdminResponse::LockKeys(keys)))
             }
@@ -169,10 +169,10 @@ impl Reader {
                 LeaseView::new(state, lease).list_with_keys(account, self.listing_bytes_max, until)
             }
             Listing::LeaseIds => {
-                Reads(state).lease_ids().map(|(revision, ids)| Listed::LeaseIds { revision, ids })
+                state.lease_ids().map(|(revision, ids)| Listed::LeaseIds { revision, ids })
             }
             Listing::CreatedLeases { after, upto } => {
-                let created = Reads(state).created_leases(after, upto)?;
+                let created = state.created_leases(after, upto)?;
                 Ok(Listed::CreatedLeases { upto: created.upto, ttls_ms: created.ttls_ms })
             }
             Listing::Limits => state.limits().map(Listed::Limits),

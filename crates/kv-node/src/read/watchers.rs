@@ -19,7 +19,7 @@ use std::{
 
 use kv_replica::pipeline::{Offer, WaitList, WatchId, Woken, is_compacted};
 use kv_runtime::{invariant, spawn_blocking, thread::preemption_point};
-use kv_state::{HistoryPin, Reads, StateReader, jobs::Applied};
+use kv_state::{HistoryPin, StateReader, jobs::Applied};
 use kv_types::{Change, KeyRange, WatchRequest};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -178,7 +178,7 @@ impl Watchers {
     ) -> Polled {
         self.count.fetch_add(1, Ordering::SeqCst);
         let polled = loop {
-            let Some((changes, revision)) = Reads(&self.state).changes_in_memory(request) else {
+            let Some((changes, revision)) = self.state.changes_in_memory(request) else {
                 break Polled::NotCached;
             };
             if !changes.is_empty() {
@@ -302,11 +302,10 @@ impl Watchers {
 
     /// Reads the keys of the changes from history, which spares each idle watch a read of its own.
     fn offer_stored(&self, after: u64) -> Offer {
-        let visited =
-            Reads(&self.state).visit_stored_changes(after, Some(&self.pin()), |changes| {
-                self.wake(|list| list.offer_stored(changes));
-                preemption_point();
-            });
+        let visited = self.state.visit_stored_changes(after, Some(&self.pin()), |changes| {
+            self.wake(|list| list.offer_stored(changes));
+            preemption_point();
+        });
         visited.map_or(Offer::Incomplete, Offer::Stored)
     }
 

@@ -346,9 +346,8 @@ fn local_node(
 ) -> LocalNode {
     let identity = &replica.identity;
     let (cluster, storage) = (ClusterId(identity.cluster_id), StorageId(identity.storage_id));
-    let mut hello =
+    let hello =
         Hello::of_node(config.node_id, cluster, identity.generation, storage, Purpose::Raft);
-    hello.versions.highest = kv_types::CURRENT_VERSION;
     let members = env.settings.load().members.clone();
     let is_founder = !replica.consensus.status().membership.nodes().is_empty();
     let import = env.settings.load().etcd_import.as_ref().map(|it| it.stage);

@@ -8,7 +8,7 @@ use kv_net::{Io, first_success};
 use kv_replica::takeover::{Lineage, Standing};
 use kv_runtime::spawn_blocking;
 use kv_types::{
-    AdminResponse, Response, SUPERSEDED_VERSION, TAKEOVER_VERSION,
+    AdminResponse, OLDEST_VERSION, Response, SUPERSEDED_VERSION,
     takeover::{Leases, SupersededRead},
 };
 use raft_core::NodeId;
@@ -58,7 +58,7 @@ impl Query {
             | Self::Probe { .. }
             | Self::Found(_)
             | Self::Read(_)
-            | Self::Rejoin(_) => TAKEOVER_VERSION,
+            | Self::Rejoin(_) => OLDEST_VERSION,
             Self::FoundEndingLeases(_) | Self::Access(_) => SUPERSEDED_VERSION,
         }
     }
@@ -239,9 +239,7 @@ impl Takeovers {
             let HandshakeError::Refused(Refused { refusal, .. }) = &error else {
                 return error.to_string();
             };
-            if let Refusal::Generation { .. } = refusal {
-                "its release knows no takeover, so it may still serve clients: upgrade it".to_owned()
-            } else if let Refusal::Storage { .. } | Refusal::Removed { .. } = refusal {
+            if let Refusal::Storage { .. } | Refusal::Removed { .. } = refusal {
                 format!(
                     "it does not accept this node {} as a member: leave this one out of the endpoints",
                     self.local.id

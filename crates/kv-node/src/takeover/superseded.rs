@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use kv_net::{Connector, Io};
 use kv_replica::takeover::{Lineage, Standing, Transition};
 use kv_runtime::spawn_blocking;
-use kv_state::{Reads, StateReader};
+use kv_state::StateReader;
 use kv_types::{
     AccessBackup, Consistency, Fault, Growing, KeyRange, Limit, Outcome, Projection, RangeRequest,
     Response, WatchRequest,
@@ -162,7 +162,7 @@ fn read_page(state: &StateReader, read: SupersededRead) -> Outcome<Response> {
                 previous: true,
                 wait_ms: 0,
             };
-            Reads(state).changes_until(&request, None, None)
+            state.changes_until(&request, None, None)
         }
         SupersededRead::Keys { revision, start, values_after } => {
             let request = RangeRequest {
@@ -173,7 +173,7 @@ fn read_page(state: &StateReader, read: SupersededRead) -> Outcome<Response> {
                 revision: Some(revision),
                 consistency: Consistency::stale(None),
             };
-            let mut page = Reads(state).range_until(&request, None)?;
+            let mut page = state.range_until(&request, None)?;
             if let Response::Page { items, .. } = &mut page {
                 items
                     .iter_mut()

@@ -4,11 +4,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use kv_state::{adds_data, command::STAMP_BYTES};
-use kv_types::{Fault, Overload, WireError};
-use raft_core::{
-    Body, Entry, Input, Micros, NodeId, RoleKind, codec,
-    peer::{Message, Packet},
-};
+use kv_types::{Fault, Overload};
+use raft_core::{Body, Entry, Envelope, Input, Message, Micros, NodeId, RoleKind, codec};
 
 use super::Consensus;
 use crate::capacity::{
@@ -31,7 +28,7 @@ pub enum Admission {
     /// Or the leader's disk is full, and it is about to transfer leadership.
     BookedUp,
     /// Writes are rejected with this error.
-    Full(WireError),
+    Full(Fault),
 }
 
 /// The disk state of this node and of its followers.
@@ -167,7 +164,7 @@ impl<W> Consensus<W> {
     /// Returns whether writes that add data are admitted. A non-leader admits them, since the core redirects them.
     pub fn admission(&self) -> Admission {
         match self.full_error() {
-            Some(error) => Admission::Full(error.into()),
+            Some(error) => Admission::Full(error),
             None if self.is_booked_up() => Admission::BookedUp,
             None => Admission::Open,
         }
@@ -221,9 +218,9 @@ impl<W> Consensus<W> {
 
     /// Returns whether to accept a message. A nearly full node drops messages that would bring in much new data, as if
     /// the network had lost them; the leader retries with its heartbeats.
-    pub(super) fn has_space_for(&self, packet: &Packet) -> bool {
+    pub(super) fn has_space_for(&self, envelope: &Envelope) -> bool {
         let Some(space) = self.disk.space.filter(|space| !space.has_half()) else { return true };
-        match &packet.msg {
+        match &envelope.msg {
             Message::Append { prev, entries, .. } => {
                 let bytes: usize = entries.iter().map(codec::encoded_len).sum();
                 let is_small = bytes == 0 || bytes <= SMALL_BYTES && space.has_quarter();

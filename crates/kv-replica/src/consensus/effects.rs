@@ -28,7 +28,7 @@ impl<W> Consensus<W> {
                 self.backlog.on_committed(write.commit_hint);
                 out.log.push(LogJob::Write(write));
             }
-            Effect::Send(_) => unreachable!("the buffer keeps packets apart"),
+            Effect::Send(envelope) => out.send.push(envelope),
             Effect::Apply(entries) => self.apply(now, entries, out),
             Effect::FetchLog { id, purpose, lo, hi, max_bytes } => {
                 out.fetch.push(FetchJob { id, purpose, lo, hi, max_bytes });

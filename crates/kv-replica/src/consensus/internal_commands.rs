@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_state::{Reads, command, level::Level};
+use kv_state::{command, level::Level};
 use raft_core::{Micros, RoleKind};
 
 use super::{
@@ -46,7 +46,7 @@ impl<W> Consensus<W> {
         if self.role.role != RoleKind::Leader || !(pressure.on_disk || pressure.on_quota) {
             return Relief::default();
         }
-        let ages = Reads(&self.state).stored_ages();
+        let ages = self.state.stored_ages();
         self.history.relief(pressure, &ages, self.wall_clock.unix_ms(now))
     }
 
@@ -67,7 +67,7 @@ impl<W> Consensus<W> {
         let [expiry, extension] = self.take_lease_commands();
         let leads = self.role.role == RoleKind::Leader;
         let oldest = if leads && self.history.is_pending(Pressure::default()) {
-            self.history.take_due(&Reads(&self.state).stored_ages(), self.wall_clock.unix_ms(now))
+            self.history.take_due(&self.state.stored_ages(), self.wall_clock.unix_ms(now))
         } else {
             None
         };

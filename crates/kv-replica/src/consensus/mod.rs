@@ -27,7 +27,6 @@ mod pending;
 mod proposals;
 mod purge;
 mod reads;
-pub(crate) mod released;
 mod repair;
 mod report;
 pub(crate) mod status;
@@ -44,7 +43,7 @@ use kv_state::{
 use kv_types::{AdminResponse, Fault, Outcome, Overload, Response};
 use raft_core::{
     Effects, FetchFailed, Input, LogIndex, Membership, Micros, NodeId, Raft, RoleChange,
-    SnapshotMeta, Ticket, peer::Packet,
+    SnapshotMeta, Ticket,
 };
 use raft_log::{FetchDone, FetchError, LogDone};
 
@@ -66,7 +65,7 @@ use self::{
 use crate::{
     capacity::space::DiskReport,
     config::{HistoryConfig, StorageConfig},
-    io::{Outbox, Outputs, Proposal, ReplicaFailure, ReplicaInput},
+    io::{Outputs, Proposal, ReplicaFailure, ReplicaInput},
     membership::changes::Changes,
     snapshot::{SnapshotJob, SnapshotNews},
 };
@@ -164,7 +163,7 @@ impl<W> Consensus<W> {
             node_id,
             cluster_id,
             raft,
-            effects: Effects::with_packets(),
+            effects: Effects::new(),
             clock: ClusterClock::new(),
             wall_clock: WallClock::default(),
             backlog: parts.backlog,
@@ -200,18 +199,17 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// Like [`handle`](Self::handle), for all inputs.
-    #[doc(hidden)]
-    pub fn input(&mut self, now: Micros, input: ReplicaInput<W>) {
+    /// Processes one input. Never blocks, and produces no output until the next flush.
+    ///
+    /// `now` must be monotonic. Pass in all queued inputs first, since a heartbeat may be among them, then
+    /// [`ReplicaInput::Timer`] if [`Consensus::deadline`] has passed. Then call [`Consensus::flush`].
+    pub fn handle(&mut self, now: Micros, input: ReplicaInput<W>) {
         self.now = self.now.max(now);
         match input {
-            ReplicaInput::Packet(packet) => {
+            ReplicaInput::Message(packet) => {
                 if self.failure.is_none() && self.has_space_for(&packet) {
-                    self.raft.receive(now, packet);
+                    self.raft.step(now, Input::Message(packet));
                 }
-            }
-            ReplicaInput::LegacyPacket(packet) => {
-                self.input(now, ReplicaInput::Packet(self.interpret(packet)))
             }
             ReplicaInput::Propose(proposals) => {
                 for proposal in proposals {
@@ -295,13 +293,6 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// Returns what a message from a node before protocol version 11 means. See [`Raft::interpret`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn interpret(&self, packet: Packet) -> Packet {
-        self.raft.interpret(packet)
-    }
-
     fn on_applied(&mut self, now: Micros, applied: Applied) {
         if applied.level != self.applied.level {
             self.leases.on_level(now, applied.level);
@@ -317,11 +308,10 @@ impl<W> Consensus<W> {
         self.step(now, Input::StateDurable { upto: applied.durable });
     }
 
-    /// Like [`flush`](Self::flush), but leaves the messages and the results in `outbox`.
-    #[doc(hidden)]
-    pub fn flush_into(&mut self, now: Micros, out: &mut Outputs<W>, outbox: &mut Outbox<W>) {
+    /// Batches the pending work and appends the resulting outputs to `out`.
+    pub fn flush(&mut self, now: Micros, out: &mut Outputs<W>) {
         self.now = self.now.max(now);
-        outbox.needs_comparison = self.raft.take_comparison_request();
+        out.needs_comparison = self.raft.take_comparison_request();
         if self.failure.is_none() {
             // From the live state, because a client's next write can arrive before the news of the apply that has raised it.
             self.raft.skip_to_term(now, self.state.counter_floors().term);
@@ -340,7 +330,6 @@ impl<W> Consensus<W> {
             for effect in effects.drain() {
                 self.perform(now, effect, out);
             }
-            outbox.packets.extend(effects.drain_packets());
             self.effects = effects;
             if self.proposals.queued.is_empty() {
                 self.settle_quota();
@@ -357,15 +346,14 @@ impl<W> Consensus<W> {
             }
         }
         if self.failure.is_some() {
-            outbox.packets.clear();
             self.stop(out);
         }
         let served = self.served.drain(..).map(|(waiter, it)| (waiter, it.map(Response::Admin)));
-        outbox.outcomes.extend(served.map(|(waiter, it)| (waiter, it.map(Into::into))));
-        outbox.outcomes.extend(self.rejected.drain(..).map(|(waiter, error)| (waiter, Err(error))));
+        out.answers.extend(served.map(|(waiter, it)| (waiter, it.map(Into::into))));
+        out.answers.extend(self.rejected.drain(..).map(|(waiter, error)| (waiter, Err(error))));
     }
 
-    /// Returns when [`ConsensusInput::Timer`](crate::ConsensusInput::Timer) is due.
+    /// Returns when [`ReplicaInput::Timer`] is due.
     #[must_use]
     pub fn deadline(&self) -> Micros {
         if self.failure.is_some() {
@@ -410,7 +398,7 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// Queues a single write, as [`ConsensusInput::Propose`](crate::ConsensusInput::Propose) does for a batch.
+    /// Queues a single write, as [`ReplicaInput::Propose`] does for a batch.
     pub fn queue(&mut self, proposal: Proposal<W>) {
         // An invalid command must not enter the log: every node would halt on applying it.
         let refusal = if self.failure.is_some() {
@@ -429,8 +417,7 @@ impl<W> Consensus<W> {
         } else {
             match command::validate(proposal.command.clone()) {
                 Ok(level) => level::check(self.node_id.get(), level, self.applied.level)
-                    .err()
-                    .map(Fault::from),
+                    .err(),
                 Err(error) => Some(Fault::BadInput { reason: error.to_string() }),
             }
         };

@@ -21,10 +21,7 @@ mod witness;
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use lsm_store::vfs::Vfs;
-use raft_core::{
-    LogIndex, Micros, NodeId, Quarantine, Term,
-    peer::{Message, Packet},
-};
+use raft_core::{Envelope, LogIndex, Message, Micros, NodeId, Quarantine, Term};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::marks::{MARKS_FILE, UNCHECKED_FILE};
@@ -189,9 +186,9 @@ impl RollCall {
         &mut self,
         now: Micros,
         consensus: &mut Consensus<W>,
-        packet: &Packet,
+        envelope: &Envelope,
     ) -> bool {
-        let Packet { from, term, msg, .. } = packet;
+        let Envelope { from, term, msg, .. } = envelope;
         if !self.callees.get(from).is_some_and(|it| it.has_responded) {
             // No peer responds to a removed node.
             return matches!(msg, Message::Removed { .. });

@@ -15,7 +15,7 @@ pub const IMPORTING_FILE: &str = "IMPORTING";
 /// The file that replaces [`IMPORTING_FILE`] when the import has ended.
 pub const IMPORTED_FILE: &str = "IMPORTED";
 
-const LOG_TARGET: &str = "kv_server::replica::etcd_directory";
+const LOG_TARGET: &str = "kv_replica::etcd_directory";
 
 /// The directory within a volume in which Bitnami's chart keeps the store.
 const NESTED_DIR: &str = "data";

@@ -460,7 +460,7 @@ impl OpenContext<'_> {
             },
             now,
         );
-        consensus.input(now, ReplicaInput::Leases(applier.take_lease_news()));
+        consensus.handle(now, ReplicaInput::Leases(applier.take_lease_news()));
         Ok(Parts {
             consensus,
             log_writer: writer,

@@ -3,7 +3,7 @@
 use std::{path::Path, sync::Arc};
 
 use kv_replica::{
-    ConsensusInput,
+    ReplicaInput,
     kept::{self, Reason},
     roll_call::{CallOutcome, Detection, RollCall},
 };
@@ -74,7 +74,7 @@ fn no_vote_for_a_log_that_lacks_what_a_peer_has_committed() {
         own.admits(
             now,
             consensus,
-            &Envelope { from: node_id(3), to: node_id(1), term: Term(9), msg }.into(),
+            &Envelope { from: node_id(3), to: node_id(1), term: Term(9), msg },
         )
     };
     assert!(admits(commit) && !admits(LogIndex(commit.0 - 1)));
@@ -115,7 +115,7 @@ fn image_that_is_found_in_time_may_hear_of_a_later_term() {
     let (later, asked) = (cluster.status(2).term, Term(term.0 + 1));
     let msg = Message::VoteReply { kind: VoteKind::Pre, granted: false, asked };
     let envelope = Envelope { from: node_id(2), to: node_id(1), term: later, msg };
-    cluster.input(1, ConsensusInput::Message(envelope));
+    cluster.input(1, ReplicaInput::Message(envelope));
     cluster.run(10);
     assert!(cluster.status(1).term > term);
     call(&mut cluster, &mut own, &mut peers[1]);

@@ -6,8 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kv_replica::{ConsensusInput, OpenError, ReplicaConfig, ReplicaFailure};
-use kv_types::{KeyValue, Response, WireError, WriteOperation, WriteRequest};
+use kv_replica::{OpenError, ReplicaConfig, ReplicaFailure, ReplicaInput};
+use kv_types::{Fault, KeyValue, Response, WriteOperation, WriteRequest};
 use lsm_store::{
     rng::SplitMix64,
     vfs::{CrashPolicy, MemVfs, Vfs},
@@ -147,7 +147,7 @@ fn bit_flip_at_rest_is_harmless_or_repaired() {
             assert!(follows, "{context}: it knows no leader");
             let found = match cluster.read(id, "key-07") {
                 Ok(found) => Some(found.expect("written in every round")),
-                Err(WireError::Storage { .. }) => None,
+                Err(Fault::Storage { .. }) => None,
                 Err(other) => panic!("{context}: {other}"),
             };
             // These writes read the previous values, which detects corrupted blocks.
@@ -192,7 +192,7 @@ fn corrupt_table_fails_reads_until_repaired() {
     for key in 0..40 {
         match cluster.read(id, &format!("key-{key:02}")) {
             Ok(found) => assert!(found.is_some(), "key {key} is missing"),
-            Err(WireError::Storage { .. }) => refused += 1,
+            Err(Fault::Storage { .. }) => refused += 1,
             Err(other) => panic!("key {key}: {other}"),
         }
     }
@@ -237,7 +237,7 @@ fn leader_without_its_tables_denies_no_lease() {
     assert!(!cluster.status(id).is_whole);
 
     let waiter = cluster.token();
-    cluster.input(id, ConsensusInput::KeepAlive { leases: Some(vec![lease]), waiter });
+    cluster.input(id, ReplicaInput::KeepAlive { leases: Some(vec![lease]), waiter });
     cluster.run(3_000);
     let response = cluster.responses.get(&waiter);
     assert!(response.is_none_or(Result::is_err), "{response:?}");
@@ -248,7 +248,7 @@ fn corruption_stops_node_unless_only_voter() {
     for (nodes, keeps_running) in [(1, true), (3, false)] {
         let mut cluster = Cluster::with(nodes, 5, tune_short);
         fill(&mut cluster, 0, 300);
-        cluster.input(1, ConsensusInput::Damaged("table 7".to_owned()));
+        cluster.input(1, ReplicaInput::Damaged("table 7".to_owned()));
         cluster.run(2);
         let status = cluster.status(1);
         assert_eq!(status.failure.is_none(), keeps_running, "{nodes} nodes: {status:?}");

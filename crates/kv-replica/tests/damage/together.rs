@@ -4,9 +4,9 @@
 use std::{assert_matches, path::Path, sync::Arc};
 
 use bytes::Bytes;
-use kv_replica::{ConsensusInput, ReplicaConfig, ReplicaFailure};
+use kv_replica::{ReplicaConfig, ReplicaFailure, ReplicaInput};
 use kv_state::jobs::ApplyJob;
-use kv_types::{Condition, KeyRange, WireError, WriteOperation, WriteRequest};
+use kv_types::{Condition, Fault, KeyRange, WriteOperation, WriteRequest};
 use lsm_store::{
     rng::SplitMix64,
     vfs::{CrashPolicy, Vfs},
@@ -49,7 +49,7 @@ fn write_keys(cluster: &mut Cluster, numbers: impl IntoIterator<Item = u64>) {
 fn flush(cluster: &mut Cluster, ids: &[u64]) {
     for id in ids {
         let (done, _responses) = cluster.parts(*id).applier.handle::<u64>(ApplyJob::Flush);
-        cluster.input(*id, ConsensusInput::ApplyDone(done));
+        cluster.input(*id, ReplicaInput::ApplyDone(done));
     }
     cluster.run(100);
 }
@@ -80,7 +80,7 @@ fn flip(cluster: &Cluster, id: u64, part: &str, number: u64) {
 fn damage(cluster: &mut Cluster, id: u64, number: u64) -> String {
     flip(cluster, id, STORE, number);
     match cluster.parts(id).state_reader.get(&get(&key(number))) {
-        Err(WireError::Storage { reason, .. }) => reason,
+        Err(Fault::Storage { reason, .. }) => reason,
         other => panic!("node {id} has read {other:?}"),
     }
 }

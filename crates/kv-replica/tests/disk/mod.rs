@@ -2,8 +2,8 @@
 
 use std::assert_matches;
 
-use kv_replica::{ConsensusInput, DiskReport, Proposal, ReplicaConfig};
-use kv_types::{KeyRange, Response, WireError, WriteOperation, WriteRequest};
+use kv_replica::{DiskReport, Proposal, ReplicaConfig, ReplicaInput};
+use kv_types::{Fault, KeyRange, Response, WriteOperation, WriteRequest};
 use lsm_store::vfs::{CrashPolicy, MemVfs};
 use raft_core::RoleKind;
 
@@ -32,7 +32,7 @@ fn set_free_space(cluster: &mut Cluster, id: u64, free: u64) {
 fn report_full_disk(cluster: &mut Cluster, full: u64, leader: u64) {
     let command = DiskReport::new(node_id(full), cluster.status(full).space.unwrap()).encode();
     let proposal = Proposal { command, return_previous: false, waiter: cluster.token() };
-    cluster.input(leader, ConsensusInput::Propose(vec![proposal]));
+    cluster.input(leader, ReplicaInput::Propose(vec![proposal]));
 }
 
 /// Runs three nodes with full disks for `seconds`, in which they report to their leader as a server does.
@@ -59,7 +59,7 @@ fn full_disk_rejects_writes_and_serves_reads() {
         }
     };
     assert!(writes > 100, "there was room for {writes} writes");
-    let WireError::NoSpace { node: 1, free, needed } = refused else { panic!("{refused}") };
+    let Fault::DiskFull { node: 1, free, needed } = refused else { panic!("{refused}") };
     assert!(free < needed && free > RESERVE / 2, "{free} of {needed}: the reserve is kept");
     assert_eq!(cluster.content(1).len(), writes + 1, "the refused one has no effect");
     assert!(cluster.status(1).space.is_some(), "shown in status");
@@ -89,7 +89,7 @@ fn node_survives_completely_full_disk() {
         set_free_space(&mut cluster, 1, 10 * RESERVE);
         for token in tokens {
             match cluster.await_response(token) {
-                Ok(_) | Err(WireError::NoSpace { .. }) => {}
+                Ok(_) | Err(Fault::DiskFull { .. }) => {}
                 Err(other) => panic!("seed {seed}: {other}"),
             }
         }
@@ -150,7 +150,7 @@ fn cluster_with_full_disks_elects_and_serves_reads() {
     let second = cluster.await_leader();
     assert_ne!(second, first);
     let refused = cluster.write(second, &put("a", "2"));
-    assert_matches!(refused, Err(WireError::NoSpace { .. }));
+    assert_matches!(refused, Err(Fault::DiskFull { .. }));
     assert!(cluster.read(second, "a").unwrap().is_some(), "the first entry of its term is taken");
 }
 
@@ -190,7 +190,7 @@ fn full_disk_accepts_deletes() {
         let deleted = cluster.write(leader, &WriteRequest { tag: None, operation });
         assert_matches!(deleted, Ok(Response::Deleted { count: 1, .. }));
         let refused = cluster.write(leader, &put("a", "2"));
-        assert_matches!(refused, Err(WireError::NoSpace { .. }));
+        assert_matches!(refused, Err(Fault::DiskFull { .. }));
         assert!(cluster.content(leader).is_empty(), "it was deleted");
     }
 }
@@ -208,7 +208,7 @@ fn leader_rejects_writes_while_quorum_is_full() {
     cluster.crash(other, CrashPolicy::LOSE_UNSYNCED);
     cluster.run(1_000);
     let refused = cluster.write(leader, &put("a", "2"));
-    assert_matches!(refused, Err(WireError::NoSpace { node, .. }) if node == full);
+    assert_matches!(refused, Err(Fault::DiskFull { node, .. }) if node == full);
     cluster.write(leader, &register()).expect("a new session");
     // The report expires.
     cluster.run(5_000);
@@ -312,10 +312,10 @@ fn leader_stays_while_all_nodes_apply_slowly() {
 }
 
 #[test]
-fn stalled_apply_eventually_transfers_to_older_release() {
+fn stalled_apply_eventually_transfers_without_a_report() {
     let mut cluster = Cluster::new(3, 6);
     let first = cluster.await_leader();
-    // Older releases do not report their applied index.
+    // The reports of the applied index are lost.
     cluster.held_read_replies = Some(Vec::new());
     cluster.node(first).applies_nothing = true;
     cluster.propose(first, &put("a", "1"));

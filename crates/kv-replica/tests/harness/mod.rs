@@ -11,19 +11,15 @@ use std::{
 
 use bytes::Bytes;
 use kv_replica::{
-    ConsensusInput, HistoryConfig, InForce, NoResponse, OpenError, OpenOptions, Outputs, Parts,
-    Proposal, RepairPeers, RepairSource, Repairer, ReplicaConfig, ReplicaFailure, ReplicaStatus,
-    SnapshotNews, StorageConfig, snapshot::SnapshotQuestion,
+    HistoryConfig, InForce, NoResponse, OpenError, OpenOptions, Outputs, Parts, Proposal,
+    RepairPeers, RepairSource, Repairer, ReplicaConfig, ReplicaFailure, ReplicaInput,
+    ReplicaStatus, SnapshotNews, StorageConfig, snapshot::SnapshotQuestion,
 };
-use kv_state::{
-    command, identity,
-    jobs::{Answer, ApplyJob},
-    level::Level,
-    limits::Limits,
-};
+use kv_state::{command, identity, jobs::ApplyJob, level::Level, limits::Limits};
 use kv_types::{
-    Condition, Consistency, GetRequest, KeyRange, KeyValue, Projection, RangeRequest,
-    RepairRequest, RepairResponse, Response, SessionTag, WireError, WriteOperation, WriteRequest,
+    Condition, Consistency, Fault, GetRequest, KeyRange, KeyValue, Outcome, Projection,
+    RangeRequest, RepairRequest, RepairResponse, Response, SessionTag, WriteOperation,
+    WriteRequest,
 };
 use lsm_store::{
     Executor,
@@ -100,7 +96,7 @@ pub(crate) struct Node {
 pub(crate) struct Cluster {
     pub(crate) nodes: BTreeMap<u64, Node>,
     pub(crate) now_ms: u64,
-    pub(crate) responses: BTreeMap<u64, Answer>,
+    pub(crate) responses: BTreeMap<u64, Outcome<Response>>,
     /// The tokens of reads that can be served, and the serving node.
     pub(crate) served: BTreeMap<u64, u64>,
     /// Links that drop all messages, as (from, to).
@@ -263,7 +259,7 @@ impl Cluster {
             self.now_ms += 1;
             for envelope in std::mem::take(&mut self.wire) {
                 let link = (envelope.from.get(), envelope.to.get());
-                if let (Some(held), Message::ReadIndexReply { .. }) =
+                if let (Some(held), Message::ReadIndexReply { .. } | Message::AppliedReply { .. }) =
                     (&mut self.held_read_replies, &envelope.msg)
                 {
                     held.push(envelope);
@@ -271,7 +267,7 @@ impl Cluster {
                 }
                 let running = self.nodes.get(&link.1).is_some_and(|node| node.parts.is_some());
                 if !self.cut.contains(&link) && running {
-                    self.input(link.1, ConsensusInput::Message(envelope));
+                    self.input(link.1, ReplicaInput::Message(envelope));
                 }
             }
             self.deliver_snapshots();
@@ -299,7 +295,7 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn input(&mut self, id: u64, input: ConsensusInput<u64>) {
+    pub(crate) fn input(&mut self, id: u64, input: ReplicaInput<u64>) {
         let now = self.now();
         self.parts(id).consensus.handle(now, input);
     }
@@ -321,7 +317,7 @@ impl Cluster {
         };
         let report = repairer.round(&parts.consensus.repair_status(), &mut peers);
         *due = report.pause().map(|pause| now_ms + u64::try_from(pause.as_millis()).unwrap());
-        parts.consensus.on_repair(now, report);
+        parts.consensus.handle(now, ReplicaInput::Repair(report));
     }
 
     /// Processes the outputs of a node until it is idle.
@@ -331,10 +327,10 @@ impl Cluster {
             return;
         }
         if self.parts(id).consensus.deadline() <= now {
-            self.input(id, ConsensusInput::Timer);
+            self.input(id, ReplicaInput::Timer);
         }
         if let Some(space) = self.parts(id).space.measure() {
-            self.input(id, ConsensusInput::Space(space));
+            self.input(id, ReplicaInput::Space(space));
         }
         let mut waits = self.parts(id).log_writer.lacks_room();
         let mut has_written = false;
@@ -350,7 +346,7 @@ impl Cluster {
                 is_idle = false;
                 has_written = true;
                 let done = parts.log_writer.handle(std::mem::take(&mut node.log));
-                parts.consensus.handle(now, ConsensusInput::LogDone(done));
+                parts.consensus.handle(now, ReplicaInput::LogDone(done));
             }
             while !node.applies_nothing
                 && !parts.applier.waits_for_space()
@@ -363,22 +359,26 @@ impl Cluster {
                 let (done, responses) = parts.applier.handle(job);
                 record_responses(&mut self.responses, responses);
                 let news = parts.applier.take_lease_news();
-                parts.consensus.handle(now, ConsensusInput::Leases(news));
-                parts.consensus.handle(now, ConsensusInput::ApplyDone(done));
+                parts.consensus.handle(now, ReplicaInput::Leases(news));
+                parts.consensus.handle(now, ReplicaInput::ApplyDone(done));
             }
             if is_idle {
                 break;
             }
             for job in out.fetch.drain(..) {
                 let done = parts.log_reader.handle(job);
-                parts.consensus.handle(now, ConsensusInput::Fetched(done));
+                parts.consensus.handle(now, ReplicaInput::Fetched(done));
             }
             for job in out.snapshot.drain(..) {
                 let question = parts.snapshot_receiver.handle(job).question;
                 self.snapshot_requests.extend(question.map(|question| (id, question)));
             }
             self.wire.extend(out.send);
-            record_responses(&mut self.responses, out.answers);
+            let answers = out
+                .answers
+                .into_iter()
+                .map(|(waiter, it)| (waiter, it.and_then(kv_types::Success::into_response)));
+            record_responses(&mut self.responses, answers.collect::<Vec<_>>());
             node.memberships.extend(out.membership);
             if let Some(is_whole) = out.is_whole {
                 node.whole.push(is_whole);
@@ -406,11 +406,11 @@ impl Cluster {
     }
 
     /// Applies the next job, and returns the input that tells consensus so.
-    pub(crate) fn apply_unnoticed(&mut self, id: u64) -> ConsensusInput<u64> {
+    pub(crate) fn apply_unnoticed(&mut self, id: u64) -> ReplicaInput<u64> {
         let job = self.node(id).apply.pop_front().unwrap();
         let (done, responses) = self.parts(id).applier.handle(job);
         record_responses(&mut self.responses, responses);
-        ConsensusInput::ApplyDone(done)
+        ReplicaInput::ApplyDone(done)
     }
 
     pub(crate) fn token(&mut self) -> u64 {
@@ -426,24 +426,24 @@ impl Cluster {
             return_previous: command::returns_previous(request),
             waiter,
         };
-        self.input(id, ConsensusInput::Propose(vec![proposal]));
+        self.input(id, ReplicaInput::Propose(vec![proposal]));
         waiter
     }
 
     /// Requests a read index without waiting, and returns its token.
     pub(crate) fn request_read(&mut self, id: u64) -> u64 {
         let token = self.token();
-        self.input(id, ConsensusInput::Read(vec![token]));
+        self.input(id, ReplicaInput::Read(vec![token]));
         token
     }
 
-    pub(crate) fn write(&mut self, id: u64, request: &WriteRequest) -> Answer {
+    pub(crate) fn write(&mut self, id: u64, request: &WriteRequest) -> Outcome<Response> {
         let token = self.propose(id, request);
         self.await_response(token)
     }
 
     /// Waits for the response to a request.
-    pub(crate) fn await_response(&mut self, token: u64) -> Answer {
+    pub(crate) fn await_response(&mut self, token: u64) -> Outcome<Response> {
         let answered = self.run_until(3_000, |cluster| cluster.responses.contains_key(&token));
         assert!(answered, "no response in 3 s");
         self.responses.remove(&token).unwrap()
@@ -452,24 +452,28 @@ impl Cluster {
     /// Proposes a membership change without waiting, and returns its token.
     pub(crate) fn propose_change(&mut self, id: u64, change: impl Into<MembershipChange>) -> u64 {
         let waiter = self.token();
-        self.input(id, ConsensusInput::ChangeMembership { change: change.into(), waiter });
+        self.input(id, ReplicaInput::ChangeMembership { plan: change.into().into(), waiter });
         waiter
     }
 
-    pub(crate) fn change(&mut self, id: u64, change: impl Into<MembershipChange>) -> Answer {
+    pub(crate) fn change(
+        &mut self,
+        id: u64,
+        change: impl Into<MembershipChange>,
+    ) -> Outcome<Response> {
         let token = self.propose_change(id, change);
         self.await_response(token)
     }
 
-    pub(crate) fn transfer(&mut self, id: u64, to: Option<u64>) -> Answer {
+    pub(crate) fn transfer(&mut self, id: u64, to: Option<u64>) -> Outcome<Response> {
         let waiter = self.token();
         let to = to.map(node_id);
-        self.input(id, ConsensusInput::TransferLeader { to, waiter });
+        self.input(id, ReplicaInput::TransferLeader { to, waiter });
         self.await_response(waiter)
     }
 
     /// Performs a linearizable read of one key on node `id`.
-    pub(crate) fn read(&mut self, id: u64, key: &str) -> Result<Option<KeyValue>, WireError> {
+    pub(crate) fn read(&mut self, id: u64, key: &str) -> Result<Option<KeyValue>, Fault> {
         let token = self.request_read(id);
         let done = self.run_until(3_000, |cluster| {
             cluster.served.contains_key(&token) || cluster.responses.contains_key(&token)
@@ -489,7 +493,7 @@ impl Cluster {
         self.try_content(id).unwrap()
     }
 
-    pub(crate) fn try_content(&mut self, id: u64) -> Result<BTreeMap<Bytes, Bytes>, WireError> {
+    pub(crate) fn try_content(&mut self, id: u64) -> Result<BTreeMap<Bytes, Bytes>, Fault> {
         let request = RangeRequest {
             range: KeyRange { start: Bytes::new(), end: None },
             limit: None,
@@ -498,7 +502,7 @@ impl Cluster {
             revision: None,
             consistency: Consistency::Stale { max_age_ms: None },
         };
-        match self.parts(id).state_reader.range(&request)? {
+        match self.parts(id).state_reader.range_until(&request, None)? {
             Response::Page { items, more: false, .. } => {
                 Ok(items.into_iter().map(|item| (item.key, item.value)).collect())
             }
@@ -522,8 +526,8 @@ impl RepairPeers for Peers {
 
 /// Stores responses, asserting that no request gets two.
 fn record_responses(
-    recorded: &mut BTreeMap<u64, Answer>,
-    responses: impl IntoIterator<Item = (u64, Answer)>,
+    recorded: &mut BTreeMap<u64, Outcome<Response>>,
+    responses: impl IntoIterator<Item = (u64, Outcome<Response>)>,
 ) {
     for (token, response) in responses {
         let before = recorded.insert(token, response);

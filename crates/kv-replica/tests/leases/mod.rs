@@ -1,6 +1,6 @@
 //! Lease lifetimes across leader changes, restarts and stalls.
 
-use kv_replica::ConsensusInput;
+use kv_replica::ReplicaInput;
 use kv_types::{AdminResponse, Response, WriteOperation, WriteRequest};
 use lsm_store::vfs::CrashPolicy;
 
@@ -20,7 +20,7 @@ fn grant(cluster: &mut Cluster) -> u64 {
 /// Renews a lease, and returns whether it is still alive.
 fn keep_alive(cluster: &mut Cluster, lease: u64) -> bool {
     let (leader, waiter) = (cluster.await_leader(), cluster.token());
-    cluster.input(leader, ConsensusInput::KeepAlive { leases: Some(vec![lease]), waiter });
+    cluster.input(leader, ReplicaInput::KeepAlive { leases: Some(vec![lease]), waiter });
     match cluster.await_response(waiter) {
         Ok(Response::Admin(AdminResponse::KeptAlive { ttls_ms })) => ttls_ms == [TTL_MS],
         other => panic!("not answered: {other:?}"),
@@ -169,7 +169,7 @@ fn pending_renewal_prevents_expiry() {
     // Below level 4, the renewal that reaches past the bound waits for its extension to commit.
     let delayed = (0..10).find_map(|_| {
         let waiter = cluster.token();
-        cluster.input(1, ConsensusInput::KeepAlive { leases: Some(vec![lease]), waiter });
+        cluster.input(1, ReplicaInput::KeepAlive { leases: Some(vec![lease]), waiter });
         cluster.run(TTL_MS / 2);
         (!cluster.responses.contains_key(&waiter)).then_some(waiter)
     });
@@ -193,7 +193,7 @@ fn lagging_successor_respects_grants_and_revocations() {
     let second = cluster.await_leader();
     let waiters = [granted, revoked].map(|lease| {
         let waiter = cluster.token();
-        cluster.input(second, ConsensusInput::KeepAlive { leases: Some(vec![lease]), waiter });
+        cluster.input(second, ReplicaInput::KeepAlive { leases: Some(vec![lease]), waiter });
         waiter
     });
     cluster.run(300);

@@ -4,12 +4,11 @@
 use std::{assert_matches, collections::BTreeMap, path::Path};
 
 use bytes::Bytes;
-use kv_replica::{ConsensusInput, PeerProgram, ReplicaFailure};
-use kv_state::{
-    jobs::Answer,
-    level::{self, Level},
+use kv_replica::{PeerProgram, ReplicaFailure, ReplicaInput};
+use kv_state::level::{self, Level};
+use kv_types::{
+    AdminResponse, Fault, Growing, Outcome, Response, Update, WriteOperation, WriteRequest,
 };
-use kv_types::{AdminResponse, Growing, Response, Update, WireError, WriteOperation, WriteRequest};
 use lsm_store::{
     formats::{Formats, newest_in},
     vfs::CrashPolicy,
@@ -32,7 +31,7 @@ fn update(key: &str, value: &str) -> WriteRequest {
 
 impl Cluster {
     /// Asks the leader to raise the level, passing it the releases of all running nodes.
-    pub(crate) fn raise(&mut self, to: u16) -> Answer {
+    pub(crate) fn raise(&mut self, to: u16) -> Outcome<Response> {
         let leader = self.await_leader();
         let running = self.nodes.values().filter(|node| node.parts.is_some());
         let programs: BTreeMap<_, _> = running
@@ -43,7 +42,7 @@ impl Cluster {
             })
             .collect();
         let waiter = self.token();
-        self.input(leader, ConsensusInput::RaiseLevel { to, programs, waiter });
+        self.input(leader, ReplicaInput::RaiseLevel { to, programs, waiter });
         self.await_response(waiter)
     }
 
@@ -64,7 +63,7 @@ impl Cluster {
     }
 }
 
-fn raised(answer: Answer) -> u16 {
+fn raised(answer: Outcome<Response>) -> u16 {
     match answer {
         Ok(Response::Admin(AdminResponse::LevelRaised { level })) => level,
         other => panic!("not raised: {other:?}"),
@@ -76,11 +75,11 @@ fn level_gates_new_commands() {
     let mut cluster = Cluster::new(3, 1);
     let leader = cluster.await_leader();
     let refused = cluster.write(leader, &update("a", "1"));
-    assert_matches!(refused, Err(WireError::Unsupported { .. }));
+    assert_matches!(refused, Err(Fault::Unsupported { .. }));
     assert_eq!(raised(cluster.raise(2)), 2);
     written(cluster.write(leader, &update("a", "1")));
     let again = cluster.raise(2);
-    assert_matches!(again, Err(WireError::ChangeRefused { .. }), "nothing is logged: {again:?}");
+    assert_matches!(again, Err(Fault::ChangeRefused { .. }), "nothing is logged: {again:?}");
     cluster.run(200);
     for id in 1..=3 {
         assert_eq!(cluster.status(id).applied.level, Level::TWO, "node {id}");
@@ -114,10 +113,10 @@ fn crash_while_raising(to: Level) {
         let vfs = cluster.nodes[&1].vfs.clone();
         let (before, waiter) = (vfs.mutating_calls(), cluster.token());
         vfs.crash_at(before + call);
-        let raise = ConsensusInput::RaiseLevel { to: to.get(), programs: BTreeMap::new(), waiter };
+        let raise = ReplicaInput::RaiseLevel { to: to.get(), programs: BTreeMap::new(), waiter };
         cluster.input(1, raise);
         cluster.run(20);
-        cluster.input(1, ConsensusInput::Read(Vec::new()));
+        cluster.input(1, ReplicaInput::Read(Vec::new()));
         let is_over = !vfs.has_stopped();
         cluster.crash(1, CrashPolicy::ALL[usize::try_from(call).unwrap() % CrashPolicy::ALL.len()]);
         cluster.start(1).unwrap();
@@ -151,11 +150,11 @@ fn raise_checks_a_member_that_is_added_in_the_same_batch() {
         let (added, raised) = (cluster.token(), cluster.token());
         let learner = NodeChange::AddLearner { id: node_id(2), info: info(2) };
         let mut inputs = [
-            ConsensusInput::ChangeMembership {
-                change: MembershipChange(vec![learner]),
+            ReplicaInput::ChangeMembership {
+                plan: MembershipChange(vec![learner]).into(),
                 waiter: added,
             },
-            ConsensusInput::RaiseLevel { to: 2, programs: BTreeMap::new(), waiter: raised },
+            ReplicaInput::RaiseLevel { to: 2, programs: BTreeMap::new(), waiter: raised },
         ];
         if is_raise_first {
             inputs.reverse();
@@ -181,7 +180,7 @@ fn older_build_stops_without_data_loss() {
     cluster.replace_build(old, Level::ONE);
     cluster.start(old).unwrap();
     let waiter = cluster.token();
-    cluster.input(leader, ConsensusInput::RaiseLevel { to: 2, programs, waiter });
+    cluster.input(leader, ReplicaInput::RaiseLevel { to: 2, programs, waiter });
     assert_eq!(raised(cluster.await_response(waiter)), 2);
     written(cluster.write(leader, &update("a", "1")));
     let stopped = cluster.run_until(3_000, |cluster| cluster.nodes[&old].failure.is_some());
@@ -215,10 +214,10 @@ fn raise_is_refused_until_all_nodes_upgrade() {
     cluster.start(old).unwrap();
     cluster.run(200);
     let refused = cluster.raise(NEXT.get());
-    let Err(WireError::ChangeRefused { reason, retry_after_ms: 0, .. }) = refused else {
+    let Err(Fault::ChangeRefused { reason, retry_after_ms: 0, .. }) = refused else {
         panic!("{refused:?}")
     };
-    assert!(reason.starts_with(&format!("node {old} runs release ")), "{reason}");
+    assert!(reason.to_string().starts_with(&format!("node {old} runs release ")), "{reason}");
     cluster.crash(old, CrashPolicy::LOSE_UNSYNCED);
     let refused = cluster.raise(NEXT.get()).unwrap_err().to_string();
     assert!(refused.starts_with(&format!("node {old} is not connected")), "{refused}");

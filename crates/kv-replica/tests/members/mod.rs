@@ -2,9 +2,8 @@
 
 use std::{assert_matches, path::Path, sync::Arc};
 
-use kv_replica::{ConsensusInput, RecoverError, Recovery, ReplicaFailure, recover};
-use kv_state::jobs::Answer;
-use kv_types::{AdminResponse, Response, WireError};
+use kv_replica::{RecoverError, Recovery, ReplicaFailure, ReplicaInput, recover};
+use kv_types::{AdminResponse, Fault, Outcome, Response};
 use lsm_store::vfs::{CrashPolicy, MemVfs, Vfs};
 use raft_core::{Compaction, Membership, MembershipChange, NodeChange, RoleKind};
 
@@ -18,7 +17,7 @@ fn add(id: u64) -> NodeChange {
 }
 
 /// Returns the voters and learners in the response to a change.
-fn members(response: Answer) -> (Vec<u64>, Vec<u64>) {
+fn members(response: Outcome<Response>) -> (Vec<u64>, Vec<u64>) {
     let Ok(Response::Admin(AdminResponse::Members { members, .. })) = response else {
         panic!("not changed: {response:?}")
     };
@@ -28,11 +27,15 @@ fn members(response: Answer) -> (Vec<u64>, Vec<u64>) {
 }
 
 /// Changes the membership, retrying temporary refusals as a client does.
-fn change(cluster: &mut Cluster, leader: u64, change: impl Into<MembershipChange>) -> Answer {
+fn change(
+    cluster: &mut Cluster,
+    leader: u64,
+    change: impl Into<MembershipChange>,
+) -> Outcome<Response> {
     let change = change.into();
     loop {
         match cluster.change(leader, change.clone()) {
-            Err(WireError::ChangeRefused { retry_after_ms: after @ 1.., .. }) => {
+            Err(Fault::ChangeRefused { retry_after_ms: after @ 1.., .. }) => {
                 cluster.run(after.into());
             }
             response => return response,
@@ -41,10 +44,10 @@ fn change(cluster: &mut Cluster, leader: u64, change: impl Into<MembershipChange
 }
 
 /// Returns the reason for a refusal, and whether it is temporary.
-fn refusal(response: Answer) -> (String, bool) {
+fn refusal(response: Outcome<Response>) -> (String, bool) {
     match response {
-        Err(WireError::ChangeRefused { reason, retry_after_ms, .. }) => {
-            (reason, retry_after_ms > 0)
+        Err(Fault::ChangeRefused { reason, retry_after_ms, .. }) => {
+            (reason.to_string(), retry_after_ms > 0)
         }
         other => panic!("not refused: {other:?}"),
     }
@@ -153,7 +156,7 @@ fn refused_changes_state_the_reason() {
     let result = refusal(cluster.change(leader, NodeChange::Remove(node_id(dead))));
     assert_eq!(result.0, format!("node {dead} is no member"));
     let hint = cluster.change(healthy, add(5));
-    assert_matches!(hint, Err(WireError::NotLeader { hint: Some(_), .. }));
+    assert_matches!(hint, Err(Fault::NotLeader { hint: Some(_), .. }));
 }
 
 #[test]
@@ -166,7 +169,7 @@ fn partition_during_change_reports_unknown_outcome() {
     }
     let token = cluster.propose_change(leader, add(4));
     let result = cluster.await_response(token);
-    assert_matches!(result, Err(WireError::OutcomeUnknown { .. }));
+    assert_matches!(result, Err(Fault::OutcomeUnknown { .. }));
     let effective = |cluster: &Cluster| cluster.nodes[&leader].memberships.last().cloned().unwrap();
     assert!(!effective(&cluster).is_committed, "a change takes effect when it is appended");
     assert!(effective(&cluster).membership.contains(node_id(4)), "{:?}", effective(&cluster));
@@ -218,7 +221,7 @@ fn disconnected_leader_is_replaced_quickly() {
         // Deliver the messages in flight first.
         cluster.run(1);
         for other in (1..=4).filter(|id| *id != leader) {
-            cluster.input(other, ConsensusInput::PeerDisconnected(node_id(leader)));
+            cluster.input(other, ReplicaInput::PeerDisconnected(node_id(leader)));
         }
         let ended_at = cluster.now_ms;
         cluster.await_leader();

@@ -2,9 +2,9 @@
 
 use std::{assert_matches, path::Path, sync::Arc};
 
-use kv_replica::{ConsensusInput, Proposal, finish_recovery_in_place, recover_in_place};
+use kv_replica::{Proposal, ReplicaInput, finish_recovery_in_place, recover_in_place};
 use kv_state::{Author, SUPERUSER, command, identity::Identity, level::Level};
-use kv_types::{BackupChange, Incarnation, IncarnationId, IncarnationOrigin, WireError};
+use kv_types::{BackupChange, Fault, Incarnation, IncarnationId, IncarnationOrigin};
 use lsm_store::vfs::{CrashPolicy, Vfs};
 
 use crate::harness::{Cluster, DIR, put};
@@ -60,7 +60,7 @@ fn write_after_a_new_incarnation_stays_out_of_the_term_that_it_ends() {
     cluster.node(1).applies_nothing = true;
     cluster.input(
         1,
-        ConsensusInput::Propose(vec![Proposal { command, return_previous: false, waiter }]),
+        ReplicaInput::Propose(vec![Proposal { command, return_previous: false, waiter }]),
     );
     cluster.run(10);
     let applied = cluster.apply_unnoticed(1);
@@ -73,7 +73,7 @@ fn write_after_a_new_incarnation_stays_out_of_the_term_that_it_ends() {
     cluster.run(1);
     (cluster.node(1).stalls, cluster.node(1).applies_nothing) = (false, false);
     let response = cluster.await_response(write);
-    assert_matches!(response, Ok(_) | Err(WireError::NoLeader { .. }));
+    assert_matches!(response, Ok(_) | Err(Fault::NoLeader { .. }));
     cluster.await_leader();
     assert!(cluster.status(1).term.0 > 1 << 30);
 }

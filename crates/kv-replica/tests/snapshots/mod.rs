@@ -5,11 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kv_replica::{
-    ConsensusInput, OpenError, Parts, ReplicaConfig, SnapshotNews,
+    OpenError, Parts, ReplicaConfig, ReplicaInput, SnapshotNews,
     snapshot::{Received, SnapshotAnswer},
 };
 use kv_state::jobs::ApplyJob;
-use kv_types::{Response, SnapshotAsk, SnapshotPart, WireError, WriteOperation, WriteRequest};
+use kv_types::{Fault, Response, SnapshotAsk, SnapshotPart, WriteOperation, WriteRequest};
 use lsm_store::{
     Executor,
     vfs::{CrashPolicy, MemVfs, Vfs},
@@ -62,7 +62,7 @@ impl Cluster {
             self.snapshot_requests.extend(question.map(|question| (id, question)));
             if let Some(news) = news {
                 self.snapshot_events.push((id, news.clone()));
-                self.input(id, ConsensusInput::Snapshot(news));
+                self.input(id, ReplicaInput::Snapshot(news));
             }
         }
     }
@@ -76,7 +76,7 @@ impl Cluster {
         let Parts { snapshot_source: source, applier, consensus, .. } = self.parts(id);
         if source.has_to_make(now, &ask) {
             let (done, _) = applier.handle::<u64>(ApplyJob::Flush);
-            consensus.handle(now, ConsensusInput::ApplyDone(done));
+            consensus.handle(now, ReplicaInput::ApplyDone(done));
             let made = source.make(now, |index| consensus.snapshot_meta(index));
             made.map_err(|refusal| refusal.to_string())?;
         }
@@ -198,7 +198,7 @@ fn entry_covered_by_snapshot_reports_unknown_outcome() {
     for token in tokens {
         match cluster.responses.remove(&token) {
             Some(Ok(Response::Written { .. })) => written += 1,
-            Some(Err(WireError::OutcomeUnknown { .. })) => unknown += 1,
+            Some(Err(Fault::OutcomeUnknown { .. })) => unknown += 1,
             other => {
                 panic!("unexpected response to a committed write: {other:?}")
             }
@@ -239,7 +239,7 @@ fn session_expiry_is_consistent_after_snapshot() {
             cluster.transfer(leader, Some(id)).unwrap();
         }
         let ended = cluster.write(id, &tagged(put("b", "1"), idle, 1));
-        assert_eq!(ended, Err(WireError::SessionExpired { session: idle }), "node {id}");
+        assert_eq!(ended, Err(Fault::SessionExpired { session: idle }), "node {id}");
         written(cluster.write(id, &tagged(put("a", "1"), used, 1)));
     }
     cluster.await_agreement(1_000, "at the end");

@@ -3,10 +3,9 @@
 use bytes::Bytes;
 use kv_node::auth::UserPass;
 use kv_replica::{Proposal, ReplicaInput};
-use kv_state::jobs::Answer;
 use kv_state::limits::Limits;
 use kv_state::{command, level};
-use kv_types::{AdminRequest, AdminResponse, Request, Response, WireError};
+use kv_types::{AdminRequest, AdminResponse, Fault, Outcome, Request, Response};
 
 use super::Sabotage;
 use super::event::Event;
@@ -60,7 +59,7 @@ impl Call {
 #[derive(Clone, Debug)]
 pub(super) enum Reply {
     /// The node's response.
-    Answered(Answer),
+    Answered(Outcome<Response>),
     /// The node is down, so the request had no effect.
     ConnectionRefused,
     /// The connection broke after the request was sent.
@@ -94,7 +93,7 @@ impl World {
         let Some(machine) = self.machine(node, boot) else { return };
         let answer = match &request {
             Request::Get(get) => machine.state_reader.get(get),
-            Request::Range(range) => machine.state_reader.range(range),
+            Request::Range(range) => machine.state_reader.range_until(range, None),
             Request::Watch(watch) => return self.serve_watch(node, token, watch),
             Request::Write(_) | Request::Admin(_) => return,
         };
@@ -103,7 +102,7 @@ impl World {
                 self.check_monotonic(node, &request, response);
                 self.check_read(&request, response);
             }
-            Err(WireError::Compacted { requested, .. }) => self.check_compacted(node, *requested),
+            Err(Fault::Compacted { requested, .. }) => self.check_compacted(node, *requested),
             Err(_) => {}
         }
         self.answer(node, token, permitted.and(answer));
@@ -154,7 +153,7 @@ impl World {
             Sabotage::CommandAboveLevel => self.nodes[node].program,
             _ => self.nodes[node].level,
         };
-        let checked = Limits::default().check(id.get(), &call.request);
+        let checked = kv_state::validation::check(&Limits::default(), id.get(), &call.request);
         let checked =
             checked.and_then(|()| level::check(id.get(), level::needed(&call.request), level));
         if let Err(error) = checked.and_then(|()| self.authorize_guest(node, &mut call)) {
@@ -224,7 +223,7 @@ impl World {
     }
 
     /// Responds to a waiting request. I26: every request gets exactly one response.
-    pub(super) fn answer(&mut self, node: usize, token: Token, answer: Answer) {
+    pub(super) fn answer(&mut self, node: usize, token: Token, answer: Outcome<Response>) {
         let Some(answer) = self.answer_operator(token, answer) else { return };
         self.trace.line(self.now, || format!("node {node} answers {token:?}"));
         self.check_admission(node, token, &answer);
@@ -238,7 +237,7 @@ impl World {
             let checked = self.checkers.renewed(leases, ttls_ms, waiting.call.floor);
             self.check(checked);
         }
-        if let Err(WireError::Overloaded { .. }) = &answer {
+        if let Err(Fault::Saturated { .. }) = &answer {
             self.counts.overloaded += 1;
         }
         self.send_reply(node, waiting.via, waiting.call, Reply::Answered(answer));

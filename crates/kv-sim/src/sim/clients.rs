@@ -6,9 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use kv_state::jobs::Answer;
 use kv_types::{
-    AdminRequest, AdminResponse, Consistency, Request, Response, SessionTag, WireError,
+    AdminRequest, AdminResponse, Consistency, Fault, Outcome, Request, Response, SessionTag,
     WriteOperation, WriteRequest,
 };
 
@@ -81,53 +80,68 @@ struct Running {
 /// Returns whether an error leaves the outcome of a write unknown.
 ///
 /// `repeated`: whether an earlier attempt may have reached a log.
-const fn is_uncertain(error: &WireError, repeated: bool) -> bool {
+const fn is_uncertain(error: &Fault, repeated: bool) -> bool {
     match error {
-        WireError::OutcomeUnknown { .. } | WireError::Storage { .. } => true,
-        WireError::SessionExpired { .. } => repeated,
-        WireError::NotLeader { .. }
-        | WireError::NoLeader { .. }
-        | WireError::Overloaded { .. }
-        | WireError::Timeout { .. }
-        | WireError::TooLarge { .. }
-        | WireError::BadInput { .. }
-        | WireError::Compacted { .. }
-        | WireError::FutureRevision { .. }
-        | WireError::BadSequence { .. }
-        | WireError::TooStale { .. }
-        | WireError::ShuttingDown { .. }
-        | WireError::ChangeRefused { .. }
-        | WireError::LeaseNotFound { .. }
-        | WireError::Unsupported { .. }
-        | WireError::Denied { .. }
-        | WireError::LoginRefused { .. }
-        | WireError::NoSpace { .. } => false,
+        Fault::OutcomeUnknown { .. }
+        | Fault::ResponseLost { .. }
+        | Fault::Storage { .. }
+        | Fault::Recovering { .. } => true,
+        Fault::SessionExpired { .. } => repeated,
+        Fault::NotLeader { .. }
+        | Fault::NoLeader { .. }
+        | Fault::Overloaded { .. }
+        | Fault::Saturated { .. }
+        | Fault::Timeout { .. }
+        | Fault::TooLarge { .. }
+        | Fault::BadInput { .. }
+        | Fault::Compacted { .. }
+        | Fault::FutureRevision { .. }
+        | Fault::BadSequence { .. }
+        | Fault::TooStale { .. }
+        | Fault::ShuttingDown { .. }
+        | Fault::ChangeRefused { .. }
+        | Fault::LeaseNotFound { .. }
+        | Fault::Unsupported { .. }
+        | Fault::Denied { .. }
+        | Fault::LoginRefused { .. }
+        | Fault::DiskFull { .. }
+        | Fault::QuotaExceeded { .. }
+        | Fault::ResponseTooLarge { .. }
+        | Fault::ResponseExceedsMemory { .. }
+        | Fault::LimitExceeded { .. } => false,
     }
 }
 
 /// Returns whether a retry may succeed.
-const fn is_retryable(error: &WireError) -> bool {
+const fn is_retryable(error: &Fault) -> bool {
     match error {
-        WireError::NotLeader { .. }
-        | WireError::NoLeader { .. }
-        | WireError::Overloaded { .. }
-        | WireError::Timeout { .. }
-        | WireError::OutcomeUnknown { .. }
-        | WireError::TooStale { .. }
-        | WireError::FutureRevision { .. }
-        | WireError::ShuttingDown { .. }
-        | WireError::Storage { .. } => true,
-        WireError::TooLarge { .. }
-        | WireError::BadInput { .. }
-        | WireError::Compacted { .. }
-        | WireError::SessionExpired { .. }
-        | WireError::BadSequence { .. }
-        | WireError::ChangeRefused { .. }
-        | WireError::LeaseNotFound { .. }
-        | WireError::Unsupported { .. }
-        | WireError::Denied { .. }
-        | WireError::LoginRefused { .. }
-        | WireError::NoSpace { .. } => false,
+        Fault::NotLeader { .. }
+        | Fault::NoLeader { .. }
+        | Fault::Overloaded { .. }
+        | Fault::Saturated { .. }
+        | Fault::Timeout { .. }
+        | Fault::OutcomeUnknown { .. }
+        | Fault::ResponseLost { .. }
+        | Fault::TooStale { .. }
+        | Fault::FutureRevision { .. }
+        | Fault::ShuttingDown { .. }
+        | Fault::Storage { .. }
+        | Fault::Recovering { .. } => true,
+        Fault::TooLarge { .. }
+        | Fault::BadInput { .. }
+        | Fault::Compacted { .. }
+        | Fault::SessionExpired { .. }
+        | Fault::BadSequence { .. }
+        | Fault::ChangeRefused { .. }
+        | Fault::LeaseNotFound { .. }
+        | Fault::Unsupported { .. }
+        | Fault::Denied { .. }
+        | Fault::LoginRefused { .. }
+        | Fault::DiskFull { .. }
+        | Fault::QuotaExceeded { .. }
+        | Fault::ResponseTooLarge { .. }
+        | Fault::ResponseExceedsMemory { .. }
+        | Fault::LimitExceeded { .. } => false,
     }
 }
 
@@ -346,10 +360,10 @@ impl World {
             Reply::Answered(Err(error)) => {
                 let client = &mut self.clients[number];
                 let Some(running) = &client.lanes[lane].running else { return };
-                if let WireError::NotLeader { hint, .. } = &error {
+                if let Fault::NotLeader { hint, .. } = &error {
                     client.leader = hint.and_then(|id| usize::try_from(id - 1).ok());
                 }
-                if let WireError::SessionExpired { .. } = &error
+                if let Fault::SessionExpired { .. } = &error
                     && let Request::Write(write) = &running.request
                     && let Some(tag) = write.tag
                     && client.session.take_if(|session| session.id == tag.session).is_some()
@@ -483,20 +497,25 @@ impl World {
     }
 
     /// Returns the response to [`World::post`], if it has arrived. A broken connection is an unknown outcome.
-    pub fn take_answer(&mut self) -> Option<Answer> {
+    pub fn take_answer(&mut self) -> Option<Outcome<Response>> {
         let node = u64::MAX;
         match self.probe.take()? {
             Reply::Answered(answer) => Some(answer),
-            Reply::ConnectionRefused => Some(Err(WireError::NoLeader { node })),
+            Reply::ConnectionRefused => Some(Err(Fault::NoLeader { node })),
             Reply::ConnectionLost => {
                 let reason = "the connection broke".to_owned();
-                Some(Err(WireError::OutcomeUnknown { node, reason }))
+                Some(Err(Fault::OutcomeUnknown { node, reason }))
             }
         }
     }
 
     /// Sends a request to a node and waits up to `micros` for the response.
-    pub fn ask(&mut self, node: usize, request: &Request, micros: u64) -> Option<Answer> {
+    pub fn ask(
+        &mut self,
+        node: usize,
+        request: &Request,
+        micros: u64,
+    ) -> Option<Outcome<Response>> {
         self.post(node, request);
         self.run_until(micros, |world| world.probe.is_some());
         self.take_answer()

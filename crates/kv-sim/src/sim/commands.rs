@@ -116,7 +116,7 @@ impl World {
         if self.random.chance(100) {
             let now = self.local(at);
             if let Some(machine) = &mut self.nodes[at].machine {
-                machine.consensus.input(now, kv_replica::ReplicaInput::PurgeLog);
+                machine.consensus.handle(now, kv_replica::ReplicaInput::PurgeLog);
                 self.wake_soon(at);
             }
         }

@@ -12,12 +12,12 @@
 //! The driver keeps the contract in the documentation of `raft-core`, and uses all the freedom that it leaves: inboxes
 //! are handled in parts with flushes in between, log jobs are split, and fetches overtake each other.
 
-use kv_replica::{Outbox, Outputs, ReplicaFailure, ReplicaInput};
+use kv_replica::{Outputs, ReplicaFailure, ReplicaInput};
 use kv_state::command::{self, Operation};
 use kv_state::jobs::{ApplyDone, ApplyJob};
 use kv_state::level::Level;
 use kv_state::limits::Limits;
-use kv_types::{WireError, legacy};
+use kv_types::{Fault, Success};
 use lsm_store::vfs::CrashPolicy;
 use raft_core::{Body, Entry, RoleKind, Term};
 use raft_log::{FetchJob, LogDone, LogJob};
@@ -92,7 +92,7 @@ impl World {
             if let ReplicaInput::Propose(proposals) = input {
                 self.propose(node, proposals);
             } else if let Some(machine) = self.machine(node, boot) {
-                machine.consensus.input(local, input);
+                machine.consensus.handle(local, input);
             }
             if self.random.chance(self.plan.flush_between) || must_refuse {
                 self.flush(node, boot);
@@ -100,7 +100,7 @@ impl World {
         }
         let Some(machine) = self.machine(node, boot) else { return };
         if machine.inbox.is_empty() && local >= machine.consensus.deadline() {
-            machine.consensus.input(local, ReplicaInput::Timer);
+            machine.consensus.handle(local, ReplicaInput::Timer);
         }
         self.flush(node, boot);
         let Some(machine) = self.machine(node, boot) else { return };
@@ -127,7 +127,7 @@ impl World {
         let faster = (0..count).filter(|node| bandwidth(*node) / 4 >= bandwidth(leader));
         let faster = faster.map(|node| self.nodes[node].id).collect();
         let Some(machine) = self.machine(leader, boot) else { return };
-        machine.consensus.input(local, ReplicaInput::Compared { faster, is_busy: false });
+        machine.consensus.handle(local, ReplicaInput::Compared { faster, is_busy: false });
     }
 
     pub(super) fn machine(&mut self, node: usize, boot: u64) -> Option<&mut super::node::Machine> {
@@ -144,11 +144,10 @@ impl World {
             local,
             std::time::Duration::from_micros(local.0) + std::time::Duration::from_secs(1 << 30),
         );
-        let mut outbox = Outbox::default();
-        machine.consensus.flush_into(local, &mut outputs, &mut outbox);
+        machine.consensus.flush(local, &mut outputs);
         machine.consensus.check_invariants();
         let status = machine.consensus.status();
-        if outbox.needs_comparison {
+        if outputs.needs_comparison {
             self.schedule(COMPARISON_TIME, Event::Compared { node, boot });
         }
         self.trace.event(&[
@@ -202,7 +201,7 @@ impl World {
         if self.checkers.committed() > committed {
             self.check_leases(node, status.term);
         }
-        self.outputs(node, boot, &mut outputs, outbox);
+        self.outputs(node, boot, &mut outputs);
         if let Some(machine) = self.machine(node, boot) {
             machine.outputs = outputs;
         }
@@ -260,13 +259,7 @@ impl World {
         }
     }
 
-    fn outputs(
-        &mut self,
-        node: usize,
-        boot: u64,
-        outputs: &mut Outputs<Token>,
-        outbox: Outbox<Token>,
-    ) {
+    fn outputs(&mut self, node: usize, boot: u64, outputs: &mut Outputs<Token>) {
         for mut job in outputs.apply.drain(..) {
             if let ApplyJob::Adopt { at } = &job {
                 let checked = self.checkers.adopt(node, *at);
@@ -298,7 +291,7 @@ impl World {
         if let Some(machine) = self.machine(node, boot) {
             machine.log_queue.extend(outputs.log.drain(..));
         }
-        for packet in outbox.packets {
+        for packet in outputs.send.drain(..) {
             self.send(node, packet);
         }
         for job in outputs.fetch.drain(..) {
@@ -323,8 +316,8 @@ impl World {
             }
         }
         self.serve_reads(node, boot);
-        for (token, outcome) in outbox.outcomes {
-            self.answer(node, token, legacy::answer(outcome));
+        for (token, outcome) in outputs.answers.drain(..) {
+            self.answer(node, token, outcome.and_then(Success::into_response));
         }
         self.start_log(node, boot);
         self.start_apply(node, boot);
@@ -403,8 +396,7 @@ impl World {
         let thread = match input {
             ReplicaInput::LogDone(_) | ReplicaInput::Space(_) | ReplicaInput::Quota(_) => 0,
             ReplicaInput::ApplyDone(_) | ReplicaInput::Damaged(_) | ReplicaInput::Leases(_) => 1,
-            ReplicaInput::Packet(_)
-            | ReplicaInput::LegacyPacket(_)
+            ReplicaInput::Message(_)
             | ReplicaInput::LookUpLease { .. }
             | ReplicaInput::Repair(_)
             | ReplicaInput::PurgeLog
@@ -592,7 +584,8 @@ impl World {
             applied.level = self.nodes[node].program;
         }
         for (token, answer) in answers {
-            let is_lost = matches!(answer, Err(WireError::OutcomeUnknown { .. }));
+            let is_lost =
+                matches!(answer, Err(Fault::OutcomeUnknown { .. } | Fault::ResponseLost { .. }));
             self.counts.answers_compacted += u64::from(is_lost);
             // The model knows no users.
             let known = self

@@ -1,7 +1,7 @@
 //! [`Event`]: everything that can happen in a world.
 
 use kv_replica::{ReplicaInput, snapshot::SnapshotAnswer};
-use raft_core::peer::Packet;
+use raft_core::Envelope;
 use raft_log::FetchJob;
 
 use super::calls::{Call, Reply};
@@ -15,7 +15,7 @@ pub(super) enum Event {
     /// Consensus handles its inbox and its timer.
     Wake { node: usize, boot: u64 },
     /// A message arrives.
-    Message { node: usize, packet: Packet },
+    Message { node: usize, envelope: Envelope },
     /// The log writer appends and syncs.
     LogWritten { node: usize, boot: u64 },
     /// A full disk is measured again.

@@ -9,8 +9,8 @@
 use kv_node::auth::UserPass;
 use kv_state::level::Level;
 use kv_types::{
-    ANONYMOUS, AccessChange, Condition, KeyRange, Permission, ROOT, Redacted, Request, Response,
-    Secret, SessionTag, WireError, WriteOperation, WriteRequest,
+    ANONYMOUS, AccessChange, Condition, Fault, KeyRange, Permission, ROOT, Redacted, Request,
+    Response, Secret, SessionTag, WriteOperation, WriteRequest,
 };
 
 use super::calls::{Call, Caller, Reply};
@@ -150,8 +150,8 @@ impl World {
         self.trace.line(self.now, || format!("keeper, {:?}: {reply:?}", change(step)));
         match reply {
             Reply::Answered(Ok(Response::Session { id })) => guests.session = Some(*id),
-            Reply::Answered(Err(WireError::SessionExpired { .. })) => guests.session = None,
-            Reply::Answered(Ok(_) | Err(WireError::ChangeRefused { .. })) => {
+            Reply::Answered(Err(Fault::SessionExpired { .. })) => guests.session = None,
+            Reply::Answered(Ok(_) | Err(Fault::ChangeRefused { .. })) => {
                 guests.is_closed = matches!(change(guests.step), AccessChange::Revoke { .. });
                 guests.step += 1;
             }
@@ -198,7 +198,7 @@ impl World {
                 self.fail(what);
             }
             Reply::Answered(Ok(_)) => self.counts.guests_served += 1,
-            Reply::Answered(Err(WireError::Denied { .. })) => self.counts.guests_denied += 1,
+            Reply::Answered(Err(Fault::Denied { .. })) => self.counts.guests_denied += 1,
             _ => {}
         }
         self.schedule(pause, Event::Guest { serial });
@@ -208,7 +208,7 @@ impl World {
     ///
     /// # Errors
     /// The user does not exist or lacks the permission.
-    pub(super) fn authorize_guest(&self, node: usize, call: &mut Call) -> Result<(), WireError> {
+    pub(super) fn authorize_guest(&self, node: usize, call: &mut Call) -> Result<(), Fault> {
         let Some(machine) = self.nodes[node].machine.as_ref() else { return Ok(()) };
         if call.caller != Caller::Guest || call.command.is_some() {
             return Ok(());
@@ -216,7 +216,11 @@ impl World {
         let node = self.nodes[node].id.get();
         let Some(pass) = UserPass::new(node, &machine.state_reader, GUEST) else {
             let reason = "there is no such user".to_owned();
-            return Err(WireError::LoginRefused { node, reason, retry_after_ms: 0 });
+            return Err(Fault::LoginRefused {
+                node,
+                reason: reason.as_str().into(),
+                retry_after_ms: 0,
+            });
         };
         match &call.request {
             Request::Write(write) => call.command = Some(pass.command(write)?),
@@ -230,7 +234,7 @@ impl World {
     }
 
     /// Authorizes a read again before its response is sent.
-    pub(super) fn reauthorize_read(&self, call: &Call) -> Result<(), WireError> {
+    pub(super) fn reauthorize_read(&self, call: &Call) -> Result<(), Fault> {
         match (&call.pass, &call.request) {
             (Some(pass), Request::Get(get)) if self.sabotage != Sabotage::PermissionsCached => {
                 pass.check_answer(get)

@@ -1,9 +1,7 @@
-//! Carries Raft's messages from one node to another, in the current protocol or in that of release 0.5.0.
+//! Carries Raft's messages from one node to another.
 
 use kv_replica::ReplicaInput;
-use kv_state::level::Level;
-use raft_core::Envelope;
-use raft_core::peer::{Message, Packet};
+use raft_core::{Envelope, Message};
 
 use super::event::Event;
 use super::node::position;
@@ -12,8 +10,7 @@ use super::trace::brief;
 use super::world::World;
 
 impl World {
-    pub(super) fn send(&mut self, from: usize, packet: Packet) {
-        let envelope = Envelope::from(packet.clone());
+    pub(super) fn send(&mut self, from: usize, envelope: Envelope) {
         let checked = self.checkers.send(from, &envelope);
         self.check(checked);
         let to = position(envelope.to);
@@ -41,35 +38,23 @@ impl World {
         let (bytes, is_bulk) = (raft_rpc::wire_bytes(&envelope), envelope.msg.is_ordered());
         for delay in delays {
             let delay = delay + self.network.transmit(self.now, from, to, bytes, is_bulk);
-            self.schedule(delay, Event::Message { node: to, packet: packet.clone() });
+            self.schedule(delay, Event::Message { node: to, envelope: envelope.clone() });
         }
     }
 
-    pub(super) fn receive(&mut self, node: usize, packet: Packet) {
+    pub(super) fn receive(&mut self, node: usize, envelope: Envelope) {
         // The server drops the entries that are queued for a slow link when their leader steps down.
-        let from = position(packet.from);
-        if matches!(packet.msg, Message::Append { .. })
+        let from = position(envelope.from);
+        if matches!(envelope.msg, Message::Append { .. })
             && from < self.nodes.len()
             && self.network.bandwidth(from, node).is_some()
             && !self.checkers.leads(from)
         {
             return;
         }
-        let input = match self.is_legacy(from, node) {
-            true => ReplicaInput::LegacyPacket(Envelope::from(packet).into()),
-            false => ReplicaInput::Packet(packet),
-        };
         if let Some(machine) = &mut self.nodes[node].machine {
-            machine.inbox.push_back(input);
+            machine.inbox.push_back(ReplicaInput::Message(envelope));
             self.wake_soon(node);
         }
-    }
-
-    /// Returns whether either node lacks the current protocol, so that the receiver has to infer what a message means.
-    fn is_legacy(&self, from: usize, to: usize) -> bool {
-        [from, to].iter().any(|node| {
-            self.nodes[*node].program < Level::NEWEST
-                || self.plan.legacy_nodes >> (node % 8) & 1 == 1
-        })
     }
 }

@@ -94,8 +94,7 @@ impl World {
             Envelope { from: node_id(NON_MEMBER), to: node_id(node), term: Term(term), msg };
         self.trace
             .line(self.now, || format!("node {node} receives from a non-member: {envelope:?}"));
-        let (boot, input) =
-            (self.nodes[node].boot, Box::new(ReplicaInput::LegacyPacket(envelope.into())));
+        let (boot, input) = (self.nodes[node].boot, Box::new(ReplicaInput::Message(envelope)));
         self.schedule(1, Event::Input { node, boot, input });
     }
 }

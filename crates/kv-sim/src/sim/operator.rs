@@ -10,9 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kv_replica::ReplicaInput;
-use kv_state::jobs::Answer;
 use kv_state::level::Level;
-use kv_types::WireError;
+use kv_types::{Fault, Outcome, Response};
 use raft_core::{Membership, MembershipChange, NodeChange, NodeId, NodeInfo, Voters};
 
 use super::checkers::{OperatorRequest, decides};
@@ -356,7 +355,11 @@ impl World {
     }
 
     /// Consumes a response to the operator, and returns any other.
-    pub(super) fn answer_operator(&mut self, token: Token, answer: Answer) -> Option<Answer> {
+    pub(super) fn answer_operator(
+        &mut self,
+        token: Token,
+        answer: Outcome<Response>,
+    ) -> Option<Outcome<Response>> {
         let Some(order) = self.operator.orders.remove(&token) else { return Some(answer) };
         let checked = self.checkers.granted(token, &answer);
         self.check(checked);
@@ -366,15 +369,15 @@ impl World {
         if let OperatorRequest::Raise(_) = operator_request {
             self.counts.levels_raised += u64::from(answer.is_ok());
             self.counts.raises_refused +=
-                u64::from(matches!(answer, Err(WireError::ChangeRefused { .. })));
+                u64::from(matches!(answer, Err(Fault::ChangeRefused { .. })));
         }
         match (&answer, transfers) {
             _ if matches!(operator_request, OperatorRequest::Raise(_)) => {}
             (Ok(_), true) => self.counts.handed_over += 1,
             (Ok(_), false) => self.counts.changes_done += 1,
-            (Err(WireError::ChangeRefused { .. }), true) => self.counts.handovers_refused += 1,
-            (Err(WireError::ChangeRefused { .. }), false) => self.counts.changes_refused += 1,
-            (Err(WireError::OutcomeUnknown { .. }), _) => self.counts.changes_unknown += 1,
+            (Err(Fault::ChangeRefused { .. }), true) => self.counts.handovers_refused += 1,
+            (Err(Fault::ChangeRefused { .. }), false) => self.counts.changes_refused += 1,
+            (Err(Fault::OutcomeUnknown { .. }), _) => self.counts.changes_unknown += 1,
             (Err(_), _) => {}
         }
         if self.random.chance(ANSWERS_LOST) {

@@ -297,8 +297,6 @@ pub struct Plan {
     pub consensus_latency: Span,
     /// Consensus handles only a part of its inbox, per thousand.
     pub partial_inbox: u64,
-    /// The nodes that speak the protocol of release 0.5.0 at any feature level, as a bit mask.
-    pub legacy_nodes: u8,
     /// `flush` is called between two inputs, per thousand.
     pub flush_between: u64,
     /// The log writer takes only a part of its queue, per thousand.
@@ -379,7 +377,6 @@ impl Plan {
             report_latency: Span { min: 1, max: 20 },
             consensus_latency: Span { min: 1, max: 20 },
             partial_inbox: 0,
-            legacy_nodes: 0,
             flush_between: 0,
             partial_log_batch: 0,
             fault_time: 2_000_000,
@@ -488,7 +485,6 @@ impl Plan {
             report_latency: Span { min: 1, max: *random.pick(&[50, 5_000]) },
             consensus_latency: Span { min: 1, max: *random.pick(&[30, 3_000]) },
             partial_inbox: *random.pick(&[0, 100, 500]),
-            legacy_nodes: 0,
             flush_between: *random.pick(&[0, 100, 500]),
             partial_log_batch: *random.pick(&[0, 100, 500]),
             fault_time,

@@ -319,7 +319,7 @@ impl World {
                 revision: None,
                 consistency: Consistency::Stale { max_age_ms: None },
             };
-            let held = machine.state_reader.range(&request);
+            let held = machine.state_reader.range_until(&request, None);
             let model = &self.checkers.model;
             let expected = model.read_range(&request, model.revision());
             if held.as_ref() != Ok(&expected) {

@@ -54,7 +54,6 @@ impl Plan {
                 self.tasks.push(PlannedTask { at, kind: TaskKind::Raise, seed });
             }
         }
-        self.legacy_nodes = (random.any() & random.any()).to_le_bytes()[0];
     }
 }
 

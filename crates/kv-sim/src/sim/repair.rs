@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_replica::{NoResponse, RepairPeers, RepairSource};
+use kv_replica::{NoResponse, RepairPeers, RepairSource, ReplicaInput};
 use kv_state::level::Level;
 use kv_types::{RepairRequest, RepairResponse};
 use raft_core::NodeId;
@@ -114,7 +114,7 @@ impl World {
         let was_damaged = machine.state_reader.is_damaged();
         let report = machine.repairer.round(&machine.consensus.repair_status(), &mut peers);
         let pause = report.pause();
-        machine.consensus.on_repair(local, report);
+        machine.consensus.handle(local, ReplicaInput::Repair(report));
         self.counts.tables_repaired += u64::from(was_damaged && !machine.state_reader.is_damaged());
         if self.nodes[node].disk.has_stopped() {
             return self.lost_power_in_write(node);

@@ -13,10 +13,9 @@
 use std::time::Duration;
 
 use kv_replica::{Proposal, ReplicaInput, Usage};
-use kv_state::jobs::Answer;
 use kv_types::{
-    Condition, OrderedOperation, OrderedTransaction, Request, Response, WireError, WriteOperation,
-    WriteRequest, only,
+    Condition, Fault, OrderedOperation, OrderedTransaction, Outcome, Request, Response,
+    WriteOperation, WriteRequest, only,
 };
 use raft_core::Voters;
 
@@ -174,11 +173,17 @@ impl World {
     }
 
     /// Checks I35 for a response that a node is about to send.
-    pub(super) fn check_admission(&mut self, node: usize, token: Token, answer: &Answer) {
+    pub(super) fn check_admission(
+        &mut self,
+        node: usize,
+        token: Token,
+        answer: &Outcome<Response>,
+    ) {
         let must_be_refused = self.over_quota.remove(&token);
         let Some(waiting) = self.waiting.get(&token) else { return };
         let Request::Write(WriteRequest { operation, .. }) = &waiting.call.request else { return };
-        let is_refused = matches!(answer, Err(WireError::NoSpace { .. }));
+        let is_refused =
+            matches!(answer, Err(Fault::DiskFull { .. } | Fault::QuotaExceeded { .. }));
         self.counts.refused_over_quota += u64::from(must_be_refused && is_refused);
         if must_be_refused && waiting.applying.is_some() {
             self.fail(format!("I35: node {node} is over its quota and logs {operation:?}"));
@@ -250,7 +255,7 @@ impl World {
         }
         self.nodes.iter_mut().for_each(|node| node.quota = 1);
         let answer = self.drill_write(leader, put("drill", "too much"));
-        if !matches!(answer, Some(Err(WireError::NoSpace { .. }))) {
+        if !matches!(answer, Some(Err(Fault::DiskFull { .. } | Fault::QuotaExceeded { .. }))) {
             return Err(format!("L13: over the quota a put ends with {answer:?}"));
         }
         let (key, condition) = ("drill".into(), Condition::Value("full".into()));
@@ -279,12 +284,14 @@ impl World {
     }
 
     /// Sends a write once, and records it in the history.
-    fn drill_write(&mut self, node: usize, request: Request) -> Option<Answer> {
+    fn drill_write(&mut self, node: usize, request: Request) -> Option<Outcome<Response>> {
         let id = self.history.invoke(ClientId(u32::MAX), request.clone());
         let answer = self.ask(node, &request, TIMEOUT);
         match &answer {
             Some(Ok(response)) => self.history.answer(id, response.clone()),
-            Some(Err(WireError::NoSpace { .. })) => self.history.no_effect(id),
+            Some(Err(Fault::DiskFull { .. } | Fault::QuotaExceeded { .. })) => {
+                self.history.no_effect(id)
+            }
             Some(Err(_)) | None => {}
         }
         answer

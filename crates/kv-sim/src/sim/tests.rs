@@ -182,7 +182,7 @@ fn i26_fires_on_a_duplicate_or_missing_response() {
     assert_failed(&world, "I26:");
 
     let (mut world, leader) = led();
-    let unknown = kv_types::WireError::NoLeader { node: 1 };
+    let unknown = kv_types::Fault::NoLeader { node: 1 };
     world.answer(leader, Token(78), Err(unknown));
     assert_failed(&world, "I26:");
 }

@@ -120,6 +120,11 @@ pub(super) fn brief(envelope: &Envelope) -> String {
         Message::TimeoutNow { at } => format!("take over at {}/{}", at.index, at.term),
         Message::Removed { at } => format!("removed at {at}"),
         Message::Regressed { had } => format!("lost up to {had}"),
+        Message::Durable { index, read } => format!("durable {index}, read {read:?}"),
+        Message::Applied => "applied?".to_owned(),
+        Message::AppliedReply { index } => format!("applied {index:?}"),
+        Message::LogEnd { id } => format!("log end? {id}"),
+        Message::LogEndReply { id, index } => format!("log end {id}: {index}"),
         Message::SnapshotOffer { at } => format!("snapshot from {}/{} on", at.index, at.term),
         Message::SnapshotUnderWay { at } => format!("snapshot at {at} in flight"),
     }

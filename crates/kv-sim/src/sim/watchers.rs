@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_state::FIRST_REVISION;
-use kv_types::{Change, KeyRange, Request, Response, WatchRequest, WireError};
+use kv_types::{Change, Fault, KeyRange, Request, Response, WatchRequest};
 
 use super::calls::{Call, Caller, Reply};
 use super::event::Event;
@@ -119,7 +119,7 @@ impl World {
 
     pub(super) fn serve_watch(&mut self, node: usize, token: Token, request: &WatchRequest) {
         let Some(machine) = &self.nodes[node].machine else { return };
-        let mut answer = machine.state_reader.changes(request);
+        let mut answer = machine.state_reader.changes_until(request, None, None);
         if let Ok(Response::Changes { revision, changes }) = &mut answer
             && !changes.is_empty()
         {
@@ -150,7 +150,7 @@ impl World {
             Reply::Answered(Ok(
                 Response::Changes { revision, .. } | Response::Value { revision, .. },
             )) => Some(*revision),
-            Reply::Answered(Err(WireError::Compacted { .. })) => None,
+            Reply::Answered(Err(Fault::Compacted { .. })) => None,
             _ => before,
         };
         self.schedule(pause, Event::Watcher { number, serial });
@@ -164,7 +164,7 @@ impl World {
                 let request = WatchRequest { ranges, after, previous, wait_ms: 0 };
                 self.check_changes(&format!("watcher {number}"), &request, *revision, changes);
             }
-            Err(WireError::Compacted { .. }) => {
+            Err(Fault::Compacted { .. }) => {
                 self.counts.watches_compacted += 1;
                 let oldest = self.checkers.model.oldest();
                 if after + 1 >= oldest && self.checkers.enabled() {
@@ -225,7 +225,7 @@ impl World {
             let after = (self.checkers.model.oldest() - 1).max(FIRST_REVISION);
             let request = WatchRequest { ranges, after, previous: node % 2 == 0, wait_ms: 0 };
             let name = format!("a new watcher at node {node}");
-            match machine.state_reader.changes(&request) {
+            match machine.state_reader.changes_until(&request, None, None) {
                 Ok(Response::Changes { revision, changes }) => {
                     self.check_changes(&name, &request, revision, &changes);
                 }

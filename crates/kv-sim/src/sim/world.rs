@@ -319,7 +319,7 @@ impl World {
         }
         match event {
             Event::Wake { node, boot } => self.wake(node, boot),
-            Event::Message { node, packet } => self.receive(node, packet),
+            Event::Message { node, envelope } => self.receive(node, envelope),
             Event::LogWritten { node, boot } => self.log_written(node, boot),
             Event::DiskFull { node, boot } => self.recheck_space(node, boot),
             Event::Applied { node, boot } => self.applied(node, boot),

@@ -139,7 +139,11 @@ mod tests {
             for _ in 0..300 {
                 let operation = WriteOperation::Transaction(workload.transaction(&mut random));
                 let request = Request::Write(WriteRequest { tag: None, operation });
-                assert_eq!(Limits::default().check(1, &request), Ok(()), "{request:?}");
+                assert_eq!(
+                    kv_state::validation::check(&Limits::default(), 1, &request),
+                    Ok(()),
+                    "{request:?}"
+                );
             }
         }
     }

@@ -10,8 +10,8 @@ use kv_sim::sim::plan::{Plan, Span};
 use kv_sim::sim::random::Random;
 use kv_sim::sim::world::World;
 use kv_sim::sim::{Options, Report, finish, get, put, settle};
-use kv_types::{Condition, Request, Response, SessionTag, WireError, WriteOperation, WriteRequest};
-use lsm_store::vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, MemVfs, OpSet, Vfs as _};
+use kv_types::{Condition, Fault, Request, Response, SessionTag, WriteOperation, WriteRequest};
+use lsm_store::vfs::{self, CrashPolicy, FaultKind, FaultWhen, MemVfs, OpSet, Vfs as _};
 use raft_core::{Quarantine, RoleKind};
 
 const SECOND: u64 = 1_000_000;
@@ -261,7 +261,7 @@ fn node_halts_and_recovers_after_a_failed_sync() {
         world.add_clients();
         let leader = elect(&mut world);
         world.run_for(300_000);
-        let fault = Fault {
+        let fault = vfs::Fault {
             ops: OpSet::SYNCS,
             when: FaultWhen::Always,
             kind: FaultKind::Io,
@@ -448,7 +448,7 @@ fn resumed_leader_serves_no_stale_requests() {
                 assert_value(Some(response.clone()), "new");
                 world.history.answer(read, response);
             }
-            Some(Err(WireError::NoLeader { .. } | WireError::NotLeader { .. })) | None => {}
+            Some(Err(Fault::NoLeader { .. } | Fault::NotLeader { .. })) | None => {}
             Some(Err(error)) => panic!("seed {seed}: the read ends with {error}"),
         }
         assert_value(world.execute(old, &get("key"), SECOND), "new");

@@ -109,7 +109,7 @@ impl Applier {
         leases.dedup();
         for lease in leases {
             if self.leases.exists(lease) && !self.may_write_keys_of(run, lease)? {
-                return Ok(Some(self.access.lease_denied(self.node, self.user, lease).into()));
+                return Ok(Some(self.access.lease_denied(self.node, self.user, lease)));
             }
         }
         Ok(None)

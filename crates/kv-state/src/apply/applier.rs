@@ -16,7 +16,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use kv_types::{Fault, Outcome, legacy};
+use kv_types::{Fault, Outcome, Response, Success};
 use lsm_store::{Error, Position, Run, Store, error::is_damage, formats::Formats};
 use raft_core::{Entry, LogIndex, LogPos};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -32,7 +32,7 @@ use crate::{
     apply_error::ApplyError,
     audit::{AppliedCommand, AuditScope},
     identity::IdentityFile,
-    jobs::{Answer, Applied, ApplyDone, ApplyJob, ApplyWaiter},
+    jobs::{Applied, ApplyDone, ApplyJob, ApplyWaiter},
     level::Level,
     limits::Limits,
     model::{
@@ -212,9 +212,15 @@ impl Applier {
     /// compaction or a new feature level.
     ///
     /// After the first [`ApplyDone::Failed`] every later job fails too.
-    pub fn handle<W>(&mut self, job: ApplyJob<W>) -> (ApplyDone, Vec<(W, Answer)>) {
+    pub fn handle<W>(&mut self, job: ApplyJob<W>) -> (ApplyDone, Vec<(W, Outcome<Response>)>) {
         let (done, outcomes) = self.handle_with(job, &|_waiter, outcome| outcome);
-        (done, outcomes.into_iter().map(|(waiter, it)| (waiter, legacy::answer(it))).collect())
+        (
+            done,
+            outcomes
+                .into_iter()
+                .map(|(waiter, it)| (waiter, it.and_then(Success::into_response)))
+                .collect(),
+        )
     }
 
     /// Like [`handle`](Self::handle), but passes each response through `filter` before it builds the next one. Together, the
@@ -264,7 +270,7 @@ impl Applier {
     }
 
     /// Returns the lease events since the last call; the first call returns all leases. Pass them to consensus
-    /// (`ConsensusInput::Leases`) before the result of the job.
+    /// (`ReplicaInput::Leases`) before the result of the job.
     pub fn take_lease_news(&mut self) -> Vec<LeaseNews> {
         std::mem::take(&mut self.lease_events)
     }
@@ -395,9 +401,9 @@ impl Applier {
         &mut self,
         entries: &[Entry],
         waiters: &[ApplyWaiter<W>],
-    ) -> Result<Vec<Answer>, ApplyError> {
+    ) -> Result<Vec<Outcome<Response>>, ApplyError> {
         let outcomes = self.apply_run(entries, waiters, &|_waiter, outcome| outcome)?;
-        Ok(outcomes.into_iter().map(legacy::answer).collect())
+        Ok(outcomes.into_iter().map(|it| it.and_then(Success::into_response)).collect())
     }
 
     pub(crate) fn apply_run<W>(

@@ -28,14 +28,14 @@ impl Applier {
             None => matches!(operation, Operation::Compact { .. }),
         };
         if !is_checked && let Some(need) = self.access.missing(self.user, operation, rules) {
-            return Some(self.access.denied(self.node, self.user, need).into());
+            return Some(self.access.denied(self.node, self.user, need));
         }
         let is_foreign = |lease: &u64| ![NOBODY, self.user].contains(&self.leases.owner(*lease));
         let foreign = leases_used(operation).into_iter().find(is_foreign)?;
         if rules == Rules::Etcd || self.access.permits(self.user, Need::Operate) {
             return None;
         }
-        Some(self.access.denied(self.node, self.user, Need::Lease(foreign)).into())
+        Some(self.access.denied(self.node, self.user, Need::Lease(foreign)))
     }
 
     /// Returns whether the author is still authorized to read the previous value.

@@ -64,7 +64,7 @@ impl Applier {
         let is_permitted =
             matches!(change, LimitChange::Counted(_)) || self.access.permits(user, Need::Admin);
         let (outcome, response) = if !is_permitted {
-            (outcome::DENIED, Err(self.access.denied(node, user, Need::Admin).into()))
+            (outcome::DENIED, Err(self.access.denied(node, user, Need::Admin)))
         } else if let Some(rows) = self.limits.change(logged.index.0, change) {
             write_rows(run, &rows)?;
             self.live_access.publish_limits(&self.limits.users);

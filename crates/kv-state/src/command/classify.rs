@@ -1,10 +1,10 @@
 //! Classification of encoded commands, for code that routes or admits them without applying them.
 
 use super::{
-    HEADER_BYTES, KIND_BACKUP, KIND_CHECK, KIND_COMPACT, KIND_COMPRESSED_UPDATE, KIND_DELETE,
-    KIND_DELETE_RANGE, KIND_END_LEASES, KIND_EXTEND_LEASES, KIND_GRANT_LEASE, KIND_GRANT_LEASE_AS,
-    KIND_ORDERED, KIND_PUT, KIND_RECORD_BACKUP, KIND_REGISTER, KIND_REVOKE_LEASE, KIND_SCAN_ROWS,
-    KIND_SET_CLOCK, KIND_TICK, KIND_TRANSACTION, KIND_UPDATE, STAMP_BYTES, TAG_BYTES,
+    HEADER_BYTES, KIND_BACKUP, KIND_CHECK, KIND_COMPRESSED_UPDATE, KIND_DELETE, KIND_DELETE_RANGE,
+    KIND_END_LEASES, KIND_EXTEND_LEASES, KIND_GRANT_LEASE, KIND_GRANT_LEASE_AS, KIND_ORDERED,
+    KIND_PUT, KIND_RECORD_BACKUP, KIND_REGISTER, KIND_REVOKE_LEASE, KIND_SCAN_ROWS, KIND_SET_CLOCK,
+    KIND_TICK, KIND_TRANSACTION, KIND_UPDATE, STAMP_BYTES, TAG_BYTES,
     envelope::{signer_of, unwrapped},
 };
 
@@ -60,12 +60,6 @@ pub fn data_write_id(command: &[u8]) -> Option<(u64, u64)> {
 pub fn writer_of(command: &[u8]) -> Option<(crate::UserId, u64)> {
     let (session, _sequence) = data_write_id(command)?;
     Some((signer_of(command).unwrap_or(crate::NOBODY), session))
-}
-
-/// Returns whether a command is a compaction or a lease grant, whose response lacks the revision.
-#[inline]
-pub fn reports_revision(command: &[u8]) -> bool {
-    [KIND_COMPACT, KIND_GRANT_LEASE, KIND_GRANT_LEASE_AS].contains(&kind_of(command))
 }
 
 /// Returns whether a command is of a kind that may delete keys without naming them.

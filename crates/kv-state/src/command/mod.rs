@@ -84,8 +84,8 @@ pub use self::checks::{RowScan, StateCheck, check_state, scan_rows};
 pub(crate) use self::classify::is_transaction;
 pub use self::classify::stamp_of;
 pub use self::classify::{
-    changes_leases, data_write_id, is_retry_safe, is_tick, may_delete_ranges, reports_revision,
-    version_of_body, writer_of,
+    changes_leases, data_write_id, is_retry_safe, is_tick, may_delete_ranges, version_of_body,
+    writer_of,
 };
 pub use self::envelope::{Origin, set_tag, sign, sign_under, signer_of, with_origin};
 pub(crate) use self::envelope::{origin_of, rules_of};
@@ -308,7 +308,7 @@ impl Operation {
 
 /// Encodes a request as a command.
 ///
-/// Check the limits first, with [`Limits::check_write`](crate::limits::Limits::check_write). The `return_previous` flag
+/// Check the limits first, with [`validation::check`](crate::validation::check). The `return_previous` flag
 /// of a single write is not encoded: see [`returns_previous`].
 #[must_use]
 pub fn encode(request: &WriteRequest) -> Bytes {

@@ -26,7 +26,7 @@ use crate::{
     read::{
         event_page::{Page, Stored},
         large_revision::{Allowance, UNRESERVED_BYTES},
-        reader::{Reads, StateReader},
+        reader::StateReader,
         response_size::{EVENT_BYTES, event_bytes},
         txn_response::{ResponseAccount, Uncharged},
     },
@@ -83,9 +83,11 @@ fn has_single_keys(request: &WatchRequest) -> bool {
     request.ranges.iter().all(|range| range.single_key().is_some())
 }
 
-#[expect(clippy::missing_errors_doc, reason = "the released methods list them")]
-impl Reads<'_> {
-    /// Like [`StateReader::changes_until`].
+impl StateReader {
+    /// Returns the changes to some ranges after a revision, without waiting for any. It also reads the history that `pin` retains.
+    ///
+    /// # Errors
+    /// `Compacted` if changes after that revision may have been discarded; `Storage`; `Timeout`.
     pub fn changes_until(
         &self,
         request: &WatchRequest,
@@ -97,6 +99,9 @@ impl Reads<'_> {
 
     /// Like [`changes_until`](Self::changes_until). The events of a large revision are charged to `account` before they are built,
     /// and may take `memory_max`.
+    ///
+    /// # Errors
+    /// As [`changes_until`](Self::changes_until), or the memory does not suffice.
     pub fn changes_on_account(
         &self,
         request: &WatchRequest,
@@ -114,7 +119,11 @@ impl Reads<'_> {
         Ok(Response::Changes { revision, changes })
     }
 
-    /// Like [`StateReader::visit_stored_changes`].
+    /// Visits the keys and revisions of all changes after a revision, in any order, and returns the revision up to which it has.
+    /// Reads no values, but blocks on the disk.
+    ///
+    /// # Errors
+    /// As [`changes_until`](Self::changes_until).
     pub fn visit_stored_changes(
         &self,
         after: u64,
@@ -138,7 +147,7 @@ impl Reads<'_> {
     }
 }
 
-impl Reads<'_> {
+impl StateReader {
     /// Returns the changes and the revision up to which they are complete, if that is quick and needs no I/O.
     pub fn changes_in_memory(&self, request: &WatchRequest) -> Option<(Vec<Change>, u64)> {
         self.recent_changes(request).or_else(|| self.unflushed_changes(request))

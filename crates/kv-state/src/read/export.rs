@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use kv_types::{Fault, KeyRange, KeyValue, WireError};
+use kv_types::{Fault, KeyRange, KeyValue};
 use lsm_store::View;
 
 use crate::{
@@ -45,7 +45,7 @@ impl StateReader {
     ///
     /// # Errors
     /// `Storage`.
-    pub fn export(&self, measure: impl Fn(KeyValue) -> usize) -> Result<Export, WireError> {
+    pub fn export(&self, measure: impl Fn(KeyValue) -> usize) -> Result<Export, Fault> {
         let (view, revision) = self.newest();
         let (everything, mut items) = (KeyRange { start: Bytes::new(), end: None }, Vec::new());
         let read = compare::scan(&view, &everything, |mut found| {
@@ -85,7 +85,7 @@ impl Export {
     ///
     /// # Errors
     /// `Storage`.
-    pub fn read(&self, index: usize) -> Result<Option<KeyValue>, WireError> {
+    pub fn read(&self, index: usize) -> Result<Option<KeyValue>, Fault> {
         let Some(item) = self.items.get(index) else { return Ok(None) };
         let row = compare::row(&self.view, &item.key);
         let row = row.map_err(|error| self.reader.storage(&error))?;

@@ -12,11 +12,7 @@ use crate::{
         lease::{ATTACHMENT_BYTES, LEASE_PREFIX, attachment, attachments_end, lease_key},
         partitions::META,
     },
-    read::{
-        reader::{Reads, StateReader},
-        response_size::listed_key_bytes,
-        txn_response::ResponseAccount,
-    },
+    read::{reader::StateReader, response_size::listed_key_bytes, txn_response::ResponseAccount},
     txn::compare,
 };
 
@@ -118,9 +114,11 @@ impl LeaseView {
     }
 }
 
-#[expect(clippy::missing_errors_doc, reason = "the released methods list them")]
-impl Reads<'_> {
-    /// Like [`StateReader::lease_ids`].
+impl StateReader {
+    /// Returns the store's revision, and the sorted ids of all leases.
+    ///
+    /// # Errors
+    /// `Storage`.
     pub fn lease_ids(&self) -> Result<(u64, Vec<u64>), Fault> {
         let (view, revision) = self.newest();
         let failed = |error: lsm_store::Error| self.storage(&error);

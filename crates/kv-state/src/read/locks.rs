@@ -11,16 +11,18 @@ use crate::{
         lease::{KEY_PREFIX, attachment},
         partitions::META,
     },
-    read::{reader::Reads, response_size},
+    read::{reader::StateReader, response_size},
     txn::compare,
 };
 
 /// The name of a lock may also be the prefix of any amount of ordinary data, so a search ends after this many keys.
 const SEARCHED_KEYS_MAX: usize = 1_000;
 
-#[expect(clippy::missing_errors_doc, reason = "the released methods list them")]
-impl Reads<'_> {
-    /// Like [`StateReader::lock_key_in`](crate::StateReader::lock_key_in).
+impl StateReader {
+    /// Returns the first key that it finds in the queue of a lock.
+    ///
+    /// # Errors
+    /// `Storage`.
     pub fn lock_key_in(&self, queue: &[u8]) -> Result<Option<KeyValue>, Fault> {
         let (view, _revision) = self.newest();
         let (range, mut found, mut searched) = (KeyRange::prefix([queue, b"/"].concat()), None, 0);
@@ -49,7 +51,10 @@ impl Reads<'_> {
         Ok(!is_visible)
     }
 
-    /// Like [`StateReader::lock_keys`](crate::StateReader::lock_keys).
+    /// Returns the keys of all locks. Reads the index of leased keys instead of the whole store.
+    ///
+    /// # Errors
+    /// `Storage`, `Timeout` and `TooLarge`.
     pub fn lock_keys(&self, deadline: Instant) -> Result<Vec<KeyValue>, Fault> {
         let (view, _revision) = self.newest();
         let failed = |error: Error| self.storage(&error);

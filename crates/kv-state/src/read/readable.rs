@@ -25,13 +25,15 @@ use crate::{
         limits::LimitTable,
         partitions::META,
     },
-    read::reader::{Reads, StateReader},
+    read::reader::StateReader,
     txn::compare::{self, reads_value},
 };
 
-#[expect(clippy::missing_errors_doc, reason = "the released methods list them")]
-impl Reads<'_> {
-    /// Like [`StateReader::check_readable`].
+impl StateReader {
+    /// Checks that this node could apply an encoded command now. May block on the disk.
+    ///
+    /// # Errors
+    /// `Storage`, which names the unreadable keys.
     pub fn check_readable(&self, command: &Bytes) -> Result<(), Fault> {
         // A malformed command is rejected when it is proposed.
         let Ok(command) = command::decode(command.clone()) else { return Ok(()) };

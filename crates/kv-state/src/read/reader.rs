@@ -4,7 +4,6 @@
 //! Freshness is up to the caller, which must wait for the required index to be applied *before* it calls.
 
 use std::{
-    ops::Deref,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -89,28 +88,19 @@ pub struct StateReader {
     disk_reserve: Arc<AtomicU64>,
 }
 
-/// The reads of a node, which fail with a [`Fault`]. The methods of [`StateReader`] with the same names are their released forms.
-/// No stable crate exports this type, so new internal reads belong here.
-#[derive(Clone, Copy, Debug)]
-pub struct Reads<'a>(pub &'a StateReader);
-
-impl Deref for Reads<'_> {
-    type Target = StateReader;
-
-    fn deref(&self) -> &StateReader {
-        self.0
-    }
-}
-
 /// A view and the revision it shows.
 struct At {
     view: View,
     revision: u64,
 }
 
-#[expect(clippy::missing_errors_doc, reason = "the released methods list them")]
-impl Reads<'_> {
-    /// Like [`StateReader::get`].
+impl StateReader {
+    /// Reads one key at the current or a past revision. This may block on the disk. For consistency, the caller must
+    /// first wait for the required [`Applied::index`](crate::jobs::Applied::index) or
+    /// [`Applied::revision`](crate::jobs::Applied::revision).
+    ///
+    /// # Errors
+    /// `Compacted`, `FutureRevision`, `Storage`.
     pub fn get(&self, request: &GetRequest) -> Outcome<Response> {
         let at = self.at(request.revision)?;
         let found = self.row_in(&at.view, &request.key)?;
@@ -120,7 +110,7 @@ impl Reads<'_> {
         })
     }
 
-    /// Like [`StateReader::get_in_memory`].
+    /// Like [`get`](Self::get), but returns `None` for a past revision or if the read might block on the disk.
     pub fn get_in_memory(&self, request: &GetRequest) -> Option<Outcome<Response>> {
         if request.revision.is_some() {
             return None;
@@ -133,7 +123,13 @@ impl Reads<'_> {
         Some(Ok(Response::Value { revision, found }))
     }
 
-    /// Like [`StateReader::range_until`].
+    /// Reads a page of a range, or counts it; otherwise as [`StateReader::get`].
+    ///
+    /// A page ends at its limit, or when its keys and values exceed the page's byte limit; it holds at
+    /// least one item if there is any and the limit is not 0.
+    ///
+    /// # Errors
+    /// As [`StateReader::get`], and `Timeout`.
     pub fn range_until(
         &self,
         request: &RangeRequest,
@@ -149,13 +145,14 @@ impl Reads<'_> {
         )
     }
 
-    /// Like [`StateReader::first_keys_of_lease`].
+    /// Returns the first `limit` keys that are attached to a lease, in order.
+    ///
+    /// # Errors
+    /// `Storage`.
     pub fn first_keys_of_lease(&self, lease: u64, limit: usize) -> Result<Vec<Bytes>, Fault> {
         LeaseView::new(self, lease).keys()?.take(limit).collect()
     }
-}
 
-impl StateReader {
     pub(crate) fn new(
         node: u64,
         store: LiveStore,

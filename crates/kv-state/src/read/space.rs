@@ -9,7 +9,7 @@ use lsm_store::Error;
 use crate::{
     keys::bounds,
     model::{partitions::DATA, row::RowHeader},
-    read::reader::Reads,
+    read::reader::StateReader,
 };
 
 /// A page ends at the next key after this many versions, so that other scans get their turn.
@@ -17,9 +17,11 @@ const VERSIONS_MAX: u64 = 32_768;
 /// Bounds the response to about a megabyte, even with the longest keys.
 const PREFIXES_MAX: usize = 256;
 
-#[expect(clippy::missing_errors_doc, reason = "the released methods list them")]
-impl Reads<'_> {
-    /// Like [`StateReader::space`](crate::StateReader::space).
+impl StateReader {
+    /// Returns one page of the sizes by prefix. The history includes what backups hold.
+    ///
+    /// # Errors
+    /// `Storage` and `Timeout`.
     pub fn space(&self, request: &SpaceRequest, deadline: Instant) -> Result<SpacePage, Fault> {
         let (view, _revision) = self.newest();
         let (floor, range) = (self.with_held_history().floor(&view)?, request.range());

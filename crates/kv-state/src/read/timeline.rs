@@ -12,7 +12,7 @@ use crate::{
         state::State,
         timeline::{self, Span, Writer, lease_key, row_key},
     },
-    read::reader::{Reads, StateReader},
+    read::reader::StateReader,
 };
 
 /// The number of leases at which a listing ends with the current revision.
@@ -32,9 +32,14 @@ pub struct StoredAges {
     pub revisions: Vec<(u64, u64)>,
 }
 
-#[expect(clippy::missing_errors_doc, reason = "the released methods list them")]
-impl Reads<'_> {
-    /// Like [`StateReader::stamps`].
+impl StateReader {
+    /// Returns the time and the author of each revision. Both are unknown outside the history.
+    ///
+    /// The author is disclosed only if the revision changed the key that it is paired with, or if that key is empty. The caller
+    /// can therefore authorize the request by its keys.
+    ///
+    /// # Errors
+    /// `Storage`.
     pub fn stamps(&self, changes: &[(u64, Bytes)]) -> Outcome<Response> {
         let (view, current) = self.newest();
         let history = self.floor(&view)?..=current;
@@ -63,7 +68,10 @@ impl Reads<'_> {
         Ok(Response::Admin(AdminResponse::Stamps(stamps)))
     }
 
-    /// Like [`StateReader::revision_at`].
+    /// Returns the revision that the store was at, at a time.
+    ///
+    /// # Errors
+    /// `Storage`.
     pub fn revision_at(&self, unix_ms: u64) -> Outcome<Response> {
         let (view, current) = self.newest();
         let state = State::load(view.position(), view.sequence(DATA).0)

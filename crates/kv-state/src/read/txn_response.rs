@@ -49,7 +49,7 @@ impl ResponseAccount for Uncharged {
 /// Executes a read-only transaction on the current state, and charges its response as that grows.
 ///
 /// # Errors
-/// As [`StateReader::read_in_order`], and `Overloaded` if `account` lacks memory.
+/// `Compacted` or `FutureRevision` for a read at another revision; `TooLarge`; `Storage`; `Saturated` if `account` lacks memory.
 pub fn read_on_account(
     reader: &StateReader,
     transaction: &OrderedTransaction,

@@ -25,13 +25,17 @@ impl Signed {
         self.applier.access.epoch()
     }
 
-    pub(super) fn send(&mut self, author: Option<Author>, request: &WriteRequest) -> Answer {
+    pub(super) fn send(
+        &mut self,
+        author: Option<Author>,
+        request: &WriteRequest,
+    ) -> Outcome<Response> {
         let command = command::encode(request);
         let command = author.map_or_else(|| command.clone(), |it| command::sign(&command, it));
         self.apply(&command, command::returns_previous(request))
     }
 
-    pub(super) fn apply(&mut self, command: &[u8], return_previous: bool) -> Answer {
+    pub(super) fn apply(&mut self, command: &[u8], return_previous: bool) -> Outcome<Response> {
         self.index += 1;
         let mut body = BytesMut::new();
         command::stamp_into(0, command, &mut body);
@@ -42,7 +46,11 @@ impl Signed {
         self.applier.handle(job).1.pop().expect("there is one waiter").1
     }
 
-    pub(super) fn write(&mut self, author: Option<Author>, operation: WriteOperation) -> Answer {
+    pub(super) fn write(
+        &mut self,
+        author: Option<Author>,
+        operation: WriteOperation,
+    ) -> Outcome<Response> {
         self.send(author, &WriteRequest { tag: None, operation })
     }
 
@@ -84,8 +92,8 @@ pub(super) fn put(key: &'static str) -> WriteOperation {
     }
 }
 
-fn is_denied(response: &Answer) -> bool {
-    matches!(response, Err(WireError::Denied { .. }))
+fn is_denied(response: &Outcome<Response>) -> bool {
+    matches!(response, Err(Fault::Denied { .. }))
 }
 
 #[test]
@@ -118,10 +126,10 @@ fn denied_retry_reports_unknown_outcome() {
     assert!(store.send(author, &request).is_ok());
     let other = Some(Author { user: 1, epoch: store.epoch() });
     let stolen = store.send(other, &request);
-    assert_eq!(stolen, Err(WireError::SessionExpired { session }), "it belongs to ci");
+    assert_eq!(stolen, Err(Fault::SessionExpired { session }), "it belongs to ci");
     store.change(AccessChange::RemoveUser { user: "ci".to_owned() });
     let repeated = store.send(author, &request);
-    assert_matches!(repeated, Err(WireError::OutcomeUnknown { .. }));
+    assert_matches!(repeated, Err(Fault::OutcomeUnknown { .. }));
 }
 
 #[test]

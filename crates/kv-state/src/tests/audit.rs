@@ -129,7 +129,9 @@ fn records_list_exactly_the_written_keys() {
             let Action::Write(mut summary) = record.action else { panic!("{record:?}") };
             let ranges = vec![KeyRange { start: Bytes::new(), end: None }];
             let watch = WatchRequest { ranges, after, previous: false, wait_ms: 0 };
-            let Ok(Response::Changes { changes, .. }) = applier.reader().changes(&watch) else {
+            let Ok(Response::Changes { changes, .. }) =
+                applier.reader().changes_until(&watch, None, None)
+            else {
                 assert!(["compact", "raise_revision"].contains(&summary.kind), "{context}");
                 continue;
             };

@@ -31,7 +31,7 @@ impl Node {
         node
     }
 
-    fn apply(&mut self, command: &[u8]) -> Answer {
+    fn apply(&mut self, command: &[u8]) -> Outcome<Response> {
         let mut body = BytesMut::new();
         command::stamp_into(0, command, &mut body);
         let pos = LogPos { term: Term(1), index: self.0.state.pos.index.next() };
@@ -40,7 +40,7 @@ impl Node {
         self.0.apply(&entries, &[waiter]).unwrap().remove(0)
     }
 
-    fn write(&mut self, operation: WriteOperation) -> Answer {
+    fn write(&mut self, operation: WriteOperation) -> Outcome<Response> {
         self.apply(&encode(operation))
     }
 
@@ -219,7 +219,7 @@ fn a_transaction_whose_response_is_too_large_has_no_effect() {
         assert_matches!(verdict, Err(Fault::ResponseTooLarge { .. }));
         // As if the keys had been written after the leader's check.
         let applied = node.write(drain).map(drop);
-        assert_matches!(applied, Err(WireError::TooLarge { .. }));
+        assert_matches!(applied, Err(Fault::ResponseTooLarge { .. }));
         assert_eq!(node.0.state.revision, revision);
     }
 }
@@ -230,7 +230,7 @@ fn below_level_4_a_logged_transaction_is_applied_whatever_its_response() {
     node.fill(17, 1 << 20, 0);
     let drain = [read(all(), Projection::KeyValues, None), OrderedOperation::Delete(all())];
     let error = node.write(ordered(drain)).map(drop).unwrap_err();
-    assert_matches!(error.clone().into(), Fault::ResponseLost { revision: 3, .. }, "{error}");
+    assert_matches!(error.clone(), Fault::ResponseLost { revision: 3, .. }, "{error}");
     assert_eq!(node.0.state.revision, 3);
 }
 

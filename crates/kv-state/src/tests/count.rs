@@ -112,7 +112,7 @@ fn count_of_many_small_gaps_observes_its_deadline() {
 
     let now = std::time::Instant::now();
     let late = reader.count(&view, &all, None, Some(now));
-    assert_matches!(late, Err(kv_types::Fault::Timeout { .. }));
+    assert_matches!(late, Err(Fault::Timeout { .. }));
     let deadline = now + std::time::Duration::from_secs(3600);
     assert_eq!(reader.count(&view, &all, None, Some(deadline)), Ok(3_600));
 }

@@ -5,7 +5,7 @@ use std::{assert_matches, cell::Cell};
 use lsm_store::{Store, perf};
 
 use super::*;
-use crate::{Reads, ResponseAccount, read::events::HistoryPin, response_size::memory_bytes};
+use crate::{ResponseAccount, read::events::HistoryPin, response_size::memory_bytes};
 
 fn request(after: u64) -> WatchRequest {
     let ranges = vec![KeyRange { start: Bytes::new(), end: None }];
@@ -17,7 +17,7 @@ fn events(
     reader: &StateReader,
     mut after: u64,
     pin: Option<&HistoryPin>,
-) -> Result<Vec<Change>, WireError> {
+) -> Result<Vec<Change>, Fault> {
     let mut all = Vec::new();
     while after < reader.applied().revision {
         let Response::Changes { revision, changes } =
@@ -82,7 +82,7 @@ fn cache_and_history_return_the_same_events_in_the_same_order() {
         let mut generator = Generator::new(seed);
         let log: Vec<Logged> = (1..=300).map(|index| generator.next(index).0).collect();
         let [mut watched, mut idle_runs] = [0, 1].map(|_| open(&MemVfs::new(seed), 1, 3000));
-        watched.reader().changes(&request(1)).unwrap();
+        watched.reader().changes_until(&request(1), None, None).unwrap();
         apply(&mut watched, &log, 1, 300).unwrap();
         apply(&mut idle_runs, &log, 1, 300).unwrap();
         assert!(watched.reader().recent_changes(&request(1)).is_some(), "seed {seed}");
@@ -113,7 +113,7 @@ fn watch_far_behind_in_the_cache_gets_its_events_without_a_long_inline_scan() {
     log.extend([put("b"), put("a/1"), untagged(WriteOperation::Compact { revision: 14 })]);
     let mut applier = open(&MemVfs::new(1), 1, 1 << 20);
     let reader = with_pages_of_several_events(&applier);
-    reader.changes(&request(1)).unwrap();
+    reader.changes_until(&request(1), None, None).unwrap();
     apply(&mut applier, &log[..13], 1, 13).unwrap();
 
     let narrow = WatchRequest { ranges: vec![KeyRange::prefix("a/")], ..request(1) };
@@ -122,9 +122,13 @@ fn watch_far_behind_in_the_cache_gets_its_events_without_a_long_inline_scan() {
     changes.retain(|change| change.key.starts_with(b"a/"));
     assert_eq!(keys(&changes), "a/1a/1");
     let expected = Ok(Response::Changes { revision, changes });
-    assert_eq!(reader.changes(&narrow), expected, "from history");
+    assert_eq!(reader.changes_until(&narrow, None, None), expected, "from history");
     apply(&mut applier, &log, 14, 1).unwrap();
-    assert_eq!(reader.changes(&narrow), expected, "from the cache, after a compaction");
+    assert_eq!(
+        reader.changes_until(&narrow, None, None),
+        expected,
+        "from the cache, after a compaction"
+    );
 }
 
 #[test]
@@ -152,7 +156,7 @@ fn changes_from_the_memtables_equal_those_of_a_blocking_read_and_need_no_io() {
                 previous: generator.rng.chance(1, 2),
                 ..request(applier.applied().revision.saturating_sub(1 + generator.rng.below(12)))
             };
-            let (found, cost) = perf::measure(|| Reads(&reader).changes_in_memory(&request));
+            let (found, cost) = perf::measure(|| reader.changes_in_memory(&request));
             // A previous value in a blob file may come from the page cache, which does not block either.
             assert!(cost.blocks_read <= u64::from(has_blobs), "seed {seed}: {request:?}");
             let Some((changes, revision)) = found else {
@@ -161,7 +165,11 @@ fn changes_from_the_memtables_equal_those_of_a_blocking_read_and_need_no_io() {
             };
             served += changes.len();
             let found = Ok(Response::Changes { revision, changes });
-            assert_eq!(found, reader.changes(&request), "seed {seed}: {request:?}");
+            assert_eq!(
+                found,
+                reader.changes_until(&request, None, None),
+                "seed {seed}: {request:?}"
+            );
         }
     }
     assert!(served > 200 && declined > 200, "{served} events, {declined} requests declined");
@@ -176,7 +184,7 @@ fn event_at_the_compaction_revision_is_left_to_the_read_with_the_pin() {
     let pin = reader.pin_history();
     apply(&mut applier, &log, 2, 2).unwrap();
     let request = WatchRequest { ranges: vec![only(&"a".into())], ..request(2) };
-    assert_eq!(Reads(&reader).changes_in_memory(&request), None);
+    assert_eq!(reader.changes_in_memory(&request), None);
     assert!(events(&reader, 2, Some(&pin)).unwrap()[0].previous.is_some());
 }
 
@@ -186,7 +194,7 @@ fn long_history_of_a_key_is_left_to_a_reader_thread() {
     apply(&mut applier, &vec![put("a"); 1_000], 1, 1_000).unwrap();
     let events = |after| {
         let request = WatchRequest { ranges: vec![only(&"a".into())], ..request(after) };
-        Reads(&applier.reader()).changes_in_memory(&request).map(|(changes, _)| changes.len())
+        applier.reader().changes_in_memory(&request).map(|(changes, _)| changes.len())
     };
     assert_eq!((events(1), events(901)), (None, Some(100)));
 }
@@ -207,7 +215,7 @@ fn a_watch_can_start_at_the_compaction_revision_even_after_a_restart() {
     assert_eq!(keys(&changes), "azmbm");
     let has_previous: Vec<bool> = changes.iter().map(|it| it.previous.is_some()).collect();
     assert_eq!(has_previous, [false, false, false, false, true]);
-    assert_eq!(events(&reader, 3, None), Err(WireError::Compacted { requested: 3, oldest: 5 }));
+    assert_eq!(events(&reader, 3, None), Err(Fault::Compacted { requested: 3, oldest: 5 }));
 }
 
 #[test]
@@ -224,8 +232,8 @@ fn a_pin_keeps_compacted_events_readable() {
     let changes = events(&reader, 4, Some(&pin)).unwrap();
     assert_eq!(keys(&changes), "azmbm");
     assert_eq!(changes.iter().filter(|it| it.previous.is_some()).count(), 4);
-    assert_matches!(events(&reader, 3, Some(&pin)), Err(WireError::Compacted { .. }));
-    assert_matches!(events(&reader, 4, None), Err(WireError::Compacted { .. }));
+    assert_matches!(events(&reader, 3, Some(&pin)), Err(Fault::Compacted { .. }));
+    assert_matches!(events(&reader, 4, None), Err(Fault::Compacted { .. }));
 }
 
 #[test]
@@ -308,7 +316,9 @@ fn catching_up_scans_the_history_once() {
             for (ranges, (all, after)) in ranges.iter().zip(&mut readers) {
                 let request =
                     WatchRequest { ranges: ranges.clone(), previous: false, ..request(*after) };
-                let Ok(Response::Changes { changes, revision }) = reader.changes(&request) else {
+                let Ok(Response::Changes { changes, revision }) =
+                    reader.changes_until(&request, None, None)
+                else {
                     panic!("page {page} of {ranges:?}")
                 };
                 all.extend(changes);
@@ -339,7 +349,7 @@ fn catching_up_scans_the_history_once() {
         let tables = vfs.files().into_iter().filter(|it| it.extension() == Some("sst".as_ref()));
         let (len, table) = tables.map(|it| (vfs.content(&it).unwrap().len(), it)).max().unwrap();
         vfs.replace(&table, &vec![0xff; len]).unwrap();
-        assert!(reader.changes(&request(1)).is_err(), "a scan needs the table");
+        assert!(reader.changes_until(&request(1), None, None).is_err(), "a scan needs the table");
     };
     assert_eq!(catch_up(&ranges, 2_000, &destroy_the_history), scanned);
 }
@@ -381,7 +391,7 @@ fn with_tiny_keys(revisions: u64, keys: usize) -> (Applier, Vec<Logged>) {
 #[test]
 fn page_of_tiny_events_counts_their_fixed_cost() {
     let reader = with_tiny_keys(130, 100).0.reader();
-    let page = reader.changes(&request(1)).unwrap();
+    let page = reader.changes_until(&request(1), None, None).unwrap();
     assert!((3_000_000..=3 << 20).contains(&memory_bytes(&page)), "{}", memory_bytes(&page));
     assert_eq!(events(&reader, 1, None).unwrap().len(), 13_000);
 }
@@ -397,7 +407,7 @@ fn large_revision_is_reserved_before_it_is_built() {
         let budget = FixedAccount { free, ..FixedAccount::default() };
         reader.clear_caches();
         let (result, cost) = perf::measure(|| {
-            Reads(&reader).changes_on_account(&request(5), None, None, &budget, usize::MAX)
+            reader.changes_on_account(&request(5), None, None, &budget, usize::MAX)
         });
         (result, budget.deferred.get(), cost.blocks_read)
     };

@@ -220,7 +220,7 @@ impl Generator {
     }
 
     /// Returns the next command and the model's response.
-    pub(super) fn next(&mut self, index: u64) -> (Logged, Answer) {
+    pub(super) fn next(&mut self, index: u64) -> (Logged, Outcome<Response>) {
         self.time_ms += self.rng.below(20);
         if self.rng.chance(1, 60) {
             self.time_ms += IDLE_MAX_MS / 2;
@@ -253,7 +253,7 @@ impl Generator {
         (logged, response)
     }
 
-    pub(super) fn log(&mut self, count: u64) -> (Vec<Logged>, Vec<Answer>) {
+    pub(super) fn log(&mut self, count: u64) -> (Vec<Logged>, Vec<Outcome<Response>>) {
         (1..=count).map(|index| self.next(index)).unzip()
     }
 }

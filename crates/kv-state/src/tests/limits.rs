@@ -51,7 +51,7 @@ pub(super) fn contents(reader: &StateReader) -> Vec<KeyValue> {
             revision: None,
             consistency,
         };
-        let Ok(Response::Page { items: page, .. }) = reader.range(&request) else {
+        let Ok(Response::Page { items: page, .. }) = reader.range_until(&request, None) else {
             panic!("no page")
         };
         let Some(item) = page.into_iter().next() else { return items };

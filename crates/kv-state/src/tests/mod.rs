@@ -28,10 +28,10 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use kv_types::{
-    Change, Check, Compare, CompareKeys, Condition, Consistency, GetRequest, Growing, Import,
-    KeyRange, KeyValue, Nested, OrderedOperation, OrderedRead, OrderedTransaction, Projection,
-    RangeRequest, Relation, Response, SessionTag, Transaction, TransactionOperation,
-    TransactionResult, Update, WatchRequest, WireError, WriteOperation, WriteRequest, only,
+    Change, Check, Compare, CompareKeys, Condition, Consistency, Fault, GetRequest, Growing,
+    Import, KeyRange, KeyValue, Nested, OrderedOperation, OrderedRead, OrderedTransaction, Outcome,
+    Projection, RangeRequest, Relation, Response, SessionTag, Transaction, TransactionOperation,
+    TransactionResult, Update, WatchRequest, WriteOperation, WriteRequest, only,
 };
 use lsm_store::{
     Executor, Options,
@@ -47,7 +47,7 @@ use super::{
 use crate::{
     compressed,
     identity::IdentityFile,
-    jobs::{Answer, ApplyDone, ApplyJob, ApplyWaiter},
+    jobs::{ApplyDone, ApplyJob, ApplyWaiter},
     limits::Limits,
 };
 
@@ -120,7 +120,7 @@ fn apply(
     log: &[Logged],
     first: u64,
     count: u64,
-) -> Result<Vec<(u64, Answer)>, String> {
+) -> Result<Vec<(u64, Outcome<Response>)>, String> {
     let indexes = first..first + count;
     let logged = |index: u64| &log[usize::try_from(index - 1).unwrap()];
     let entries: Vec<Entry> = indexes.clone().map(|index| logged(index).entry(index)).collect();
@@ -138,19 +138,18 @@ fn apply(
             Ok(responses)
         }
         ApplyDone::Failed { reason } | ApplyDone::Damaged { reason } => {
-            let all_failed =
-                responses.iter().all(|(_, a)| matches!(a, Err(WireError::Storage { .. })));
+            let all_failed = responses.iter().all(|(_, a)| matches!(a, Err(Fault::Storage { .. })));
             assert!(all_failed && responses.len() as u64 == count, "every waiter gets the failure");
             Err(reason)
         }
     }
 }
 
-fn same(found: &Answer, expected: &Answer) -> bool {
+fn same(found: &Outcome<Response>, expected: &Outcome<Response>) -> bool {
     match (found, expected) {
         (
-            Err(WireError::BadSequence { session, sequence, .. }),
-            Err(WireError::BadSequence { session: s, sequence: q, .. }),
+            Err(Fault::BadSequence { session, sequence, .. }),
+            Err(Fault::BadSequence { session: s, sequence: q, .. }),
         ) => (session, sequence) == (s, q),
         _ => found == expected,
     }
@@ -183,7 +182,7 @@ fn check_reads(generator: &mut Generator, reader: &StateReader, context: &str) {
             consistency: Consistency::Stale { max_age_ms: None },
         };
         let expected = Ok(generator.model.page(&request));
-        assert_eq!(reader.range(&request), expected, "{request:?}, {context}");
+        assert_eq!(reader.range_until(&request, None), expected, "{request:?}, {context}");
     }
     let get_at = |revision| {
         reader.get(&GetRequest {
@@ -193,18 +192,22 @@ fn check_reads(generator: &mut Generator, reader: &StateReader, context: &str) {
         })
     };
     let expected =
-        Err(WireError::FutureRevision { node: NODE, requested: revision + 1, current: revision });
+        Err(Fault::FutureRevision { node: NODE, requested: revision + 1, current: revision });
     assert_eq!(get_at(revision + 1), expected, "{context}");
     if oldest > 1 {
-        let expected = Err(WireError::Compacted { requested: oldest - 1, oldest });
+        let expected = Err(Fault::Compacted { requested: oldest - 1, oldest });
         assert_eq!(get_at(oldest - 1), expected, "{context}");
         let everything = KeyRange { start: Bytes::new(), end: None };
         for after in [1, 812, oldest - 20_000, oldest - 2] {
             let (ranges, wait_ms) = (vec![everything.clone()], 0);
-            let found = reader.changes(&WatchRequest { ranges, after, previous: false, wait_ms });
+            let found = reader.changes_until(
+                &WatchRequest { ranges, after, previous: false, wait_ms },
+                None,
+                None,
+            );
             assert_matches!(
                 found,
-                Err(WireError::Compacted { .. }),
+                Err(Fault::Compacted { .. }),
                 "an older watch fails, {context}: {found:?}"
             );
         }
@@ -314,8 +317,8 @@ fn replay_after_any_crash_gives_the_same_state() {
                         for (index, response) in responses {
                             let model = &expected[usize::try_from(index - 1).unwrap()];
                             // The crash may have hit a flush, and the response is read from the engine afterwards.
-                            let is_lost = vfs.has_stopped()
-                                && matches!(response, Err(WireError::Storage { .. }));
+                            let is_lost =
+                                vfs.has_stopped() && matches!(response, Err(Fault::Storage { .. }));
                             assert!(
                                 is_lost || same(&response, model),
                                 "entry {index}: {response:?}, {context}"
@@ -370,7 +373,7 @@ fn unknown_command_version_stops_the_applier() {
             ApplyDone::Failed { reason: expected.to_owned() },
             "the failure is permanent"
         );
-        assert_matches!(responses[..], [((), Err(WireError::Storage { .. }))], "{responses:?}");
+        assert_matches!(responses[..], [((), Err(Fault::Storage { .. }))], "{responses:?}");
     }
     assert_eq!(applier.reader().applied().index, LogIndex(0), "nothing was applied");
 }
@@ -407,14 +410,13 @@ fn compacted_read_names_the_oldest_revision() {
     assert!(get(&reader, 1).is_ok(), "everything can be read");
     apply(&mut applier, &log, 5, 1).unwrap();
     assert_eq!(reader.applied().oldest_revision, 3);
-    let refused = Err(WireError::Compacted { requested: 2, oldest: 3 });
+    let refused = Err(Fault::Compacted { requested: 2, oldest: 3 });
     assert_eq!(get(&reader, 2), refused, "below the floor");
     assert!(get(&reader, 3).is_ok(), "at the floor");
 
     // Retry the first write, whose previous value has been compacted.
     let (_, response) = apply(&mut applier, &log, 6, 1).unwrap().remove(0);
-    let Err(WireError::OutcomeUnknown { reason, .. }) = response else { panic!("{response:?}") };
-    assert!(reason.starts_with("applied at revision 2"), "{reason}");
+    assert_matches!(response, Err(Fault::ResponseLost { revision: 2, .. }));
     assert_eq!(reader.applied().revision, 4, "the retry is not applied");
 }
 
@@ -431,12 +433,16 @@ fn raised_revision_of_empty_store_is_flushed() {
     };
     let changes = |reader: &StateReader| {
         let ranges = vec![KeyRange { start: Bytes::new(), end: None }];
-        reader.changes(&WatchRequest { ranges, after: 5, previous: false, wait_ms: 0 })
+        reader.changes_until(
+            &WatchRequest { ranges, after: 5, previous: false, wait_ms: 0 },
+            None,
+            None,
+        )
     };
     let reader = applier.reader();
     assert!(changes(&reader).is_ok(), "a watch at a revision of the other store");
     let responses = apply(&mut applier, &[raise(812), raise(812)], 1, 2).unwrap();
-    let compacted = Err(WireError::Compacted { requested: 5, oldest: 812 });
+    let compacted = Err(Fault::Compacted { requested: 5, oldest: 812 });
     assert_eq!(changes(&reader), compacted, "the watch fails instead of reporting no changes");
     let refused = Response::Refused { revision: 812, current: None };
     assert_eq!(responses[0].1, Ok(Response::Written { revision: 812, previous: None }));
@@ -536,7 +542,8 @@ fn an_import_keeps_revisions_versions_and_leases() {
         request: Some(WriteRequest { tag: None, operation }),
     });
     let responses = apply(&mut applier, &log, 1, 4).unwrap();
-    let responses: Vec<Answer> = responses.into_iter().map(|(_index, response)| response).collect();
+    let responses: Vec<Outcome<Response>> =
+        responses.into_iter().map(|(_index, response)| response).collect();
     assert_eq!(responses[1], Ok(Response::Written { revision: 12, previous: None }));
     assert_eq!(
         responses[2],
@@ -558,7 +565,7 @@ fn an_import_keeps_revisions_versions_and_leases() {
     assert_eq!(get("a", Some(8)), value(8, Some(item(5, 1, 0))));
     assert_eq!(get("a", None), value(13, Some(item(9, 2, 7))));
     assert_eq!(get("b", Some(9)), value(9, None));
-    assert_matches!(get("a", Some(3)), Err(WireError::Compacted { oldest: 4, .. }));
+    assert_matches!(get("a", Some(3)), Err(Fault::Compacted { oldest: 4, .. }));
 
     let revoked = apply(&mut applier, &log, 5, 1).unwrap();
     let expected = Response::Deleted { revision: 14, count: 1, previous: None };

@@ -6,7 +6,7 @@ use super::*;
 pub(super) struct ModelSession {
     pub(super) last_active_ms: u64,
     pub(super) lowest: u64,
-    pub(super) answers: BTreeMap<u64, Answer>,
+    pub(super) answers: BTreeMap<u64, Outcome<Response>>,
 }
 
 /// The simplest implementation of the documented behaviour.
@@ -43,7 +43,7 @@ impl Model {
         &self.history[usize::try_from(revision - self.oldest).unwrap()]
     }
 
-    pub(super) fn apply(&mut self, index: u64, logged: &Logged) -> Answer {
+    pub(super) fn apply(&mut self, index: u64, logged: &Logged) -> Outcome<Response> {
         self.time_ms = self.time_ms.max(logged.stamp_ms);
         let Some(request) = &logged.request else {
             let time_ms = self.time_ms;
@@ -52,12 +52,12 @@ impl Model {
         };
         let Some(tag) = request.tag else { return self.change(index, &request.operation) };
         let Some(session) = self.sessions.get_mut(&tag.session) else {
-            return Err(WireError::SessionExpired { session: tag.session });
+            return Err(Fault::SessionExpired { session: tag.session });
         };
         let lowest = session.lowest.max(tag.lowest_unacknowledged);
         if tag.sequence < session.lowest || tag.sequence >= lowest + 1024 {
             let (session, sequence) = (tag.session, tag.sequence);
-            return Err(WireError::BadSequence { session, sequence, reason: String::new() });
+            return Err(Fault::BadSequence { session, sequence, reason: String::new() });
         }
         session.lowest = lowest;
         session.last_active_ms = self.time_ms;
@@ -72,7 +72,7 @@ impl Model {
         response
     }
 
-    pub(super) fn change(&mut self, index: u64, operation: &WriteOperation) -> Answer {
+    pub(super) fn change(&mut self, index: u64, operation: &WriteOperation) -> Outcome<Response> {
         let mut next = self.now().clone();
         let revision = self.revision() + 1;
         Ok(match operation {
@@ -111,7 +111,7 @@ impl Model {
                     false => update.lease,
                 };
                 if lease > 0 && !self.leases.contains(&lease) {
-                    return Err(WireError::LeaseNotFound { lease });
+                    return Err(Fault::LeaseNotFound { lease });
                 }
                 let value = match kept {
                     Some(old) if update.keep_value => &old.value,
@@ -157,7 +157,7 @@ impl Model {
             }
             WriteOperation::RevokeLease { lease } => {
                 if !self.leases.remove(lease) {
-                    return Err(WireError::LeaseNotFound { lease: *lease });
+                    return Err(Fault::LeaseNotFound { lease: *lease });
                 }
                 let before = next.len();
                 next.retain(|_, item| item.lease != *lease);
@@ -187,13 +187,13 @@ impl Model {
         })
     }
 
-    pub(super) fn transact(&mut self, transaction: &Transaction) -> Answer {
+    pub(super) fn transact(&mut self, transaction: &Transaction) -> Outcome<Response> {
         let before = self.now().clone();
         // The first pass finds out whether it writes, which determines the revision for the second.
         let mut outcome = Transacted { next: before.clone(), writes: false, missing: None };
         self.decide(transaction, &before, self.revision() + 1, &mut outcome);
         if let Some(lease) = outcome.missing {
-            return Err(WireError::LeaseNotFound { lease });
+            return Err(Fault::LeaseNotFound { lease });
         }
         let revision = self.revision() + u64::from(outcome.writes);
         outcome.next.clone_from(&before);
@@ -204,7 +204,7 @@ impl Model {
         Ok(Response::Transaction { revision, result: Nested::new(result) })
     }
 
-    fn transact_ordered(&mut self, transaction: &OrderedTransaction) -> Answer {
+    fn transact_ordered(&mut self, transaction: &OrderedTransaction) -> Outcome<Response> {
         let (mut next, mut revision) = (self.now().clone(), self.revision());
         let result = match self.execute(transaction, &mut next, &mut revision) {
             Ok(result) => Nested::new(result),
@@ -222,7 +222,7 @@ impl Model {
         transaction: &OrderedTransaction,
         next: &mut BTreeMap<Bytes, KeyValue>,
         revision: &mut u64,
-    ) -> Result<TransactionResult, Box<Answer>> {
+    ) -> Result<TransactionResult, Box<Outcome<Response>>> {
         let own = self.revision() + 1;
         let succeeded = transaction.when.iter().all(|compare| compares(compare, self.now()));
         let operations = if succeeded { &transaction.then } else { &transaction.otherwise };
@@ -232,7 +232,7 @@ impl Model {
                 OrderedOperation::Put(update) => {
                     let lease = update.lease;
                     if lease > 0 && !self.leases.contains(&lease) {
-                        return Err(Box::new(Err(WireError::LeaseNotFound { lease })));
+                        return Err(Box::new(Err(Fault::LeaseNotFound { lease })));
                     }
                     let old = next.get(&update.key).cloned();
                     if old.is_none() && (update.keep_value || update.keep_lease) {
@@ -266,12 +266,12 @@ impl Model {
                     let past = read.revision;
                     if let Some(requested) = past.filter(|past| *past >= own) {
                         let (node, current) = (NODE, self.revision());
-                        let error = WireError::FutureRevision { node, requested, current };
+                        let error = Fault::FutureRevision { node, requested, current };
                         return Err(Box::new(Err(error)));
                     }
                     if let Some(requested) = past.filter(|past| *past < self.oldest) {
                         let oldest = self.oldest;
-                        return Err(Box::new(Err(WireError::Compacted { requested, oldest })));
+                        return Err(Box::new(Err(Fault::Compacted { requested, oldest })));
                     }
                     let state = past.map_or(&*next, |past| self.at(past));
                     read_of(read, state, *revision)

@@ -1,8 +1,6 @@
 //! Replays a log that release 0.3.0 applied: every entry must have the same response, events and state hash today.
 //! `tests/data/README.md` describes the recording.
 
-use std::mem::discriminant;
-
 use super::*;
 use crate::{command::STAMP_BYTES, jobs::Applied};
 
@@ -23,8 +21,8 @@ fn open() -> Applier {
 struct Record {
     state: State,
     body: Bytes,
-    /// `None` for the leader's own commands, which have no caller.
-    response: Option<Answer>,
+    /// `None` for the leader's own commands, which have no caller. Of an error, only the variant counts.
+    response: Option<Result<Response, &'static str>>,
     events: Vec<Change>,
 }
 
@@ -36,7 +34,7 @@ impl Record {
         Self {
             state: (index.parse().unwrap(), hash, revision.parse().unwrap()),
             body: from_hex(body).into(),
-            response: postcard::from_bytes(&from_hex(response)).unwrap(),
+            response: parse_response(&from_hex(response)),
             events: postcard::from_bytes(&from_hex(events)).unwrap(),
         }
     }
@@ -45,6 +43,23 @@ impl Record {
         let pos = LogPos { term: Term(1), index: LogIndex(self.state.0) };
         Entry { pos, body: Body::Command(self.body.clone()) }
     }
+}
+
+/// That release numbered its errors differently.
+fn parse_response(bytes: &[u8]) -> Option<Result<Response, &'static str>> {
+    let [1, 1, error, ..] = bytes else {
+        let response: Option<Outcome<Response>> = postcard::from_bytes(bytes).unwrap();
+        return response.map(|it| Ok(it.unwrap()));
+    };
+    Some(Err(match error {
+        7 => "Compacted",
+        8 => "FutureRevision",
+        9 => "SessionExpired",
+        14 => "ChangeRefused",
+        16 => "LeaseNotFound",
+        18 => "Denied",
+        _ => panic!("the log has no error {error}"),
+    }))
 }
 
 fn from_hex(text: &str) -> Vec<u8> {
@@ -84,17 +99,22 @@ fn every_entry_has_the_same_response_events_and_state_hash() {
         assert_eq!(state(&applied), record.state, "{context}");
 
         match (responses.pop().map(|((), response)| response), record.response) {
-            // The wording of an error may change.
-            (Some(Err(found)), Some(Err(old))) if discriminant(&found) == discriminant(&old) => {}
-            (found, old) => assert_eq!(found, old, "{context}"),
+            (Some(Err(found)), Some(Err(old))) if format!("{found:?}").starts_with(old) => {}
+            (Some(Ok(found)), Some(Ok(old))) => assert_eq!(found, old, "{context}"),
+            (None, None) => {}
+            (found, old) => panic!("{context}: {found:?} instead of {old:?}"),
         }
 
-        let watched = applier.reader().changes(&WatchRequest {
-            ranges: vec![KeyRange { start: Bytes::new(), end: None }],
-            after: before.max(applied.oldest_revision),
-            previous: true,
-            wait_ms: 0,
-        });
+        let watched = applier.reader().changes_until(
+            &WatchRequest {
+                ranges: vec![KeyRange { start: Bytes::new(), end: None }],
+                after: before.max(applied.oldest_revision),
+                previous: true,
+                wait_ms: 0,
+            },
+            None,
+            None,
+        );
         let Ok(Response::Changes { changes, .. }) = watched else {
             panic!("{context}: {watched:?}")
         };

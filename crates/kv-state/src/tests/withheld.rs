@@ -28,8 +28,7 @@ fn follower_rebuilds_every_response_after_a_compaction() {
                 continue;
             };
             let command = command::encode(logged.request.as_ref().unwrap());
-            let found =
-                rebuild(withheld, command, &reader, Some(pin.clone())).map_err(WireError::from);
+            let found = rebuild(withheld, command, &reader, Some(pin.clone()));
             assert_eq!(found, response, "seed {seed}, entry {index}: {logged:?}");
             rebuilt += 1;
         }

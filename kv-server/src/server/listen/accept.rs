@@ -9,9 +9,8 @@ use kv_service::{MemoryUse, Service};
 use kv_telemetry::{Telemetry, plaintext::RemoteEnd};
 use kv_types::Threshold;
 use raft_rpc::{
-    FrameError, HandshakeError, Hello, Purpose, Refusal, Refused,
-    clients::{Accepted, accept_client, serve_client},
-    handshake,
+    AcceptedClient, FrameError, HandshakeError, Hello, Purpose, Refusal, Refused, handshake,
+    serve_client,
 };
 use tokio::{
     sync::watch,
@@ -301,10 +300,7 @@ impl Acceptor {
             handshake::answer(&mut io, &response.refusing(refused.clone())).await?;
             return Err(HandshakeError::Refused(refused).into());
         }
-        match port {
-            Port::Client => accept_client(&mut io, &response).await?,
-            Port::Peer => handshake::answer(&mut io, &response).await?,
-        }
+        handshake::answer(&mut io, &response).await?;
         let _open = open.hold(1);
         if theirs.purpose == Purpose::Discovery && theirs.node.is_none() {
             let may_claim = |address: &str| may_claim(self.tls.as_deref(), &remote, address);
@@ -319,7 +315,7 @@ impl Acceptor {
         let Some(seat) = seat else { return Ok(()) };
         Ok(match port {
             Port::Client => {
-                state.serving.run(pin!(self.serve_native(io, remote, (limit, seat), version))).await
+                state.serving.run(pin!(self.serve_native(io, remote, (limit, seat)))).await
             }
             Port::Peer => kv_runtime::select! {
                 biased;
@@ -334,7 +330,6 @@ impl Acceptor {
         io: Io,
         remote: Remote,
         (limit, seat): (&ConnectionLimit, Seat),
-        version: u16,
     ) -> Result<(), FrameError> {
         let service = &self.service;
         let lapsed = self.certificate_lapsed(&remote);
@@ -352,7 +347,7 @@ impl Acceptor {
             }
         };
         let memory = service.memory().share(MemoryUse::Bodies);
-        let accepted = Accepted { io, version, max_frame_bytes: self.client_frame_bytes, memory };
+        let accepted = AcceptedClient { io, max_frame_bytes: self.client_frame_bytes, memory };
         let reject = |batch: &mut dyn Iterator<Item = &_>| connection.reject(batch);
         let served = serve_client(
             accepted,

@@ -1,7 +1,7 @@
 //! Masks the leases in keys-only responses. etcd 3.7 serves these from an index that has no leases, unless they are
 //! sorted by value; earlier releases and this store return them.
 
-use raft_rpc::etcd::messages::*;
+use etcd_wire::messages::*;
 
 pub(super) fn mask_range(request: &RangeRequest, mut response: RangeResponse) -> RangeResponse {
     if request.keys_only && request.sort_target != i32::from(SortTarget::Value) {

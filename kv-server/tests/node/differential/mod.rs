@@ -18,14 +18,12 @@ use std::{
 };
 
 use bytes::Bytes;
+use etcd_wire::{client::Channel, messages::*};
 use futures::{StreamExt as _, stream};
 use kv_server::{require, testing::TestCluster};
 use kv_state::matches;
+use kv_types::KeyRange;
 use prost::Message;
-use raft_rpc::{
-    KeyRange,
-    etcd::{client::Channel, messages::*},
-};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
@@ -471,7 +469,7 @@ fn rewrites(request: &TxnRequest) -> bool {
                 Operation::DeleteRange(it) => {
                     deleted.extend(match &*it.range_end {
                         _ if it.key.is_empty() => None,
-                        b"" => Some(raft_rpc::only(&it.key)),
+                        b"" => Some(kv_types::only(&it.key)),
                         b"\0" => Some(KeyRange { start: it.key.clone(), end: None }),
                         _ => Some(KeyRange {
                             start: it.key.clone(),

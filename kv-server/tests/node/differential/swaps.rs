@@ -1,7 +1,7 @@
 //! Kubernetes' compare-and-swap, which the gateway executes as a conditional put, and transactions that nearly have its shape.
 
 use bytes::Bytes;
-use raft_rpc::etcd::messages::*;
+use etcd_wire::messages::*;
 
 use super::{Call, Fault, Generator, Outcome, Workload, run};
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use etcd_wire::{client::Answers, messages::*};
 use futures::{SinkExt as _, channel::mpsc};
 use kv_server::testing::TestCluster;
-use raft_rpc::etcd::{client::Answers, messages::*};
 use tokio::time::timeout;
 
 use super::{Call, Etcd, Generator, Side, TIMEOUT, revision_in, setting};

@@ -1,8 +1,6 @@
 //! Health checks, metrics, compression, and the headers of the JSON gateway.
 
-use http_body_util::BodyExt as _;
-use kv_testbed::{Setup, TIMEOUT, until};
-use raft_rpc::etcd::{
+use etcd_wire::{
     client::Answers,
     framed,
     messages::{
@@ -10,6 +8,8 @@ use raft_rpc::etcd::{
         Watching,
     },
 };
+use http_body_util::BodyExt as _;
+use kv_testbed::{Setup, TIMEOUT, until};
 use serde_json::Value;
 use tokio::time::timeout;
 

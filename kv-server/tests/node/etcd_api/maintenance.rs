@@ -1,13 +1,13 @@
 //! Alarms, status, hashes, snapshots, leadership transfers and limits.
 
-use kv_testbed::{Setup, TIMEOUT, until};
-use raft_rpc::etcd::{
+use etcd_wire::{
     client::Answers,
     messages::{
         Compare, Nothing, Operation, PutRequest, RequestOp, SnapshotResponse, TxnRequest,
         TxnResponse,
     },
 };
+use kv_testbed::{Setup, TIMEOUT, until};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 

@@ -1,13 +1,13 @@
 //! etcd's `RangeStream`: its chunks merge into the response of `Range`.
 
-use kv_testbed::Setup;
-use prost::Message as _;
-use raft_rpc::etcd::{
+use etcd_wire::{
     client::{Answers, CallError, Channel},
     messages::{
         CompactionRequest, HeaderResponse, RangeRequest, RangeResponse, RangeStreamResponse,
     },
 };
+use kv_testbed::Setup;
+use prost::Message as _;
 
 async fn open(channel: &Channel, request: &RangeRequest) -> Answers<RangeStreamResponse> {
     channel.begin("etcdserverpb.KV/RangeStream", request).await.unwrap()

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use kv_testbed::{Cluster, Setup, TIMEOUT};
-use raft_rpc::etcd::{
+use etcd_wire::{
     client::Channel,
     messages::{HealthRequest, HealthResponse, WatchCancelRequest, WatchCreateRequest, Watching},
 };
+use kv_testbed::{Cluster, Setup, TIMEOUT};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 

@@ -44,9 +44,6 @@ use self::{
 };
 use crate::codec::{HEADER_BYTES, LENGTH_BYTES};
 
-/// The protocol version that introduced pacing.
-pub(crate) const PACING_SINCE: u16 = 10;
-
 const KIND_FRAGMENT: u8 = 5;
 const KIND_PING: u8 = 6;
 const KIND_ACK: u8 = 7;
@@ -108,12 +105,10 @@ impl Paced {
         }
     }
 
-    /// Wraps the dialler's side of a connection. If `version` is too old for pacing, frames are sent whole.
-    pub(crate) fn dialler(io: Io, version: u16, max_frame_bytes: usize) -> Self {
+    /// Wraps the dialler's side of a connection.
+    pub(crate) fn dialler(io: Io, max_frame_bytes: usize) -> Self {
         let mut this = Self::listener(io, max_frame_bytes);
-        if version >= PACING_SINCE {
-            this.outgoing.start_pacing(this.read_at);
-        }
+        this.outgoing.start_pacing(this.read_at);
         this
     }
 
@@ -134,7 +129,7 @@ impl Paced {
     }
 
     /// Returns whether the remote end acknowledges the parts of a frame.
-    pub(crate) const fn is_paced(&self) -> bool {
+    const fn is_paced(&self) -> bool {
         self.outgoing.is_paced()
     }
 
@@ -370,7 +365,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn bulk_data_is_not_sent_to_a_closed_connection() -> io::Result<()> {
         let (ours, mut theirs) = duplex(1 << 20);
-        let mut paced = Paced::dialler(Box::new(ours), PACING_SINCE, 1 << 20);
+        let mut paced = Paced::dialler(Box::new(ours), 1 << 20);
         paced.push_bulk(vec![0; 256 << 10].into());
         theirs.shutdown().await?;
         assert_eq!(paced.read(&mut [0]).await?, 0);

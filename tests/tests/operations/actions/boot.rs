@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use raft_rpc::StorageState;
+use kv_types::StorageState;
 
 use crate::{
     deployment::Deployment,

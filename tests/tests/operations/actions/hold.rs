@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use raft_rpc::StorageState;
+use kv_types::StorageState;
 use tests::{
     network::Rate,
     shim::{Files, HANG},

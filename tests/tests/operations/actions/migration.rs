@@ -7,8 +7,8 @@ use std::{
     time::Duration,
 };
 
+use etcd_wire::messages::ResponseHeader;
 use kv_server::require;
-use raft_rpc::etcd::messages::ResponseHeader;
 use serde_json::Value;
 use tests::process::{self, Process};
 

@@ -7,7 +7,7 @@ mod reports;
 
 use futures::{TryStreamExt as _, future::join_all};
 use kv_client::{Consistency, KeyValue, prefix};
-use raft_rpc::{NodeStatus, Role, StorageState};
+use kv_types::{NodeStatus, Role, StorageState};
 
 use crate::{
     deployment::Deployment,

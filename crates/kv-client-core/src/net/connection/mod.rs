@@ -18,7 +18,7 @@
 //!    [`Stage::Sent`](crate::net::job::Stage) (the connection or the node failed it; [`Link::failure`] says how).
 //! 3. Reads, stale reads and writes never share a batch, as its response has to wait for the slowest request.
 //! 4. Lanes are bounded. A full lane makes callers wait, within their deadlines.
-//! 5. A request introduced by a later protocol version than that of the connection is dropped, and never sent.
+//! 5. A request introduced by a later protocol version than that of the connection is never sent.
 //! 6. So is a request with a secret if the connection is exposed (see `transport`), and no login is attempted.
 //!
 //! Retries, the choice of a node and sessions are handled elsewhere.
@@ -33,12 +33,9 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::stream::{FuturesUnordered, StreamExt};
-use kv_types::{NEWEST_VERSION, Since as _, TTL_VERSION, TimedRequest};
+use kv_types::TimedRequest;
 use parking_lot::Mutex;
-use raft_rpc::{
-    ClusterId, ConnectOptions, Connection, KvRequest,
-    clients::{AnyNode, connect_node},
-};
+use raft_rpc::{ClusterId, ConnectOptions, Connection, NativeClient, connect_client};
 use tarpc::client::RpcError;
 use tokio::sync::mpsc;
 use tokio::task::unconstrained;
@@ -60,8 +57,6 @@ const BATCHES_IN_FLIGHT: usize = 4;
 /// The maximum number of concurrent watches. A dropped watch waits at the node until its poll ends, so without this limit, one
 /// client could use up the node's memory for watches.
 const WATCHES_IN_FLIGHT: usize = 1 << 14;
-/// The same for an older node, which counts them among the 1,024 calls that it accepts on a connection by default.
-const COUNTED_WATCHES_IN_FLIGHT: usize = 900;
 /// The maximum number of concurrent calls: those of all lanes, and a few for the status of the node. With fewer, watches could
 /// block everything else.
 const CALLS_IN_FLIGHT: usize = WATCHES_IN_FLIGHT + LANES.len() * BATCHES_IN_FLIGHT + 8;
@@ -76,8 +71,6 @@ const SILENCE_CHECK: Duration = Duration::from_millis(250);
 const SILENT_BEFORE_PING: u32 = 2;
 /// After this many silent checks, in spite of the ping, the connection is closed: the node hangs or is unreachable.
 const SILENT_MAX: u32 = 6;
-/// The protocol version that introduced logins.
-const LOGIN_VERSION: u16 = 8;
 /// How long to wait before retrying an incompatible node.
 const INCOMPATIBLE_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The same after a refusal of TLS, which a new file can end at any time.
@@ -148,7 +141,7 @@ impl Task {
             let dialer = self.transport.dialer();
             self.shared.is_dialling.store(true, Ordering::Release);
             let connected =
-                connect_node(&*dialer.connector, &self.address, expected, &options).await;
+                connect_client(&*dialer.connector, &self.address, expected, &options).await;
             self.shared.is_dialling.store(false, Ordering::Release);
             let refusal = connected.as_ref().err().and_then(raft_rpc::ConnectError::refusal);
             *self.shared.superseded_at.lock() =
@@ -175,11 +168,10 @@ impl Task {
                         self.drop_waiting();
                     }
                     self.shared.is_exposed.store(dialer.is_exposed(), Ordering::Release);
-                    // A node that is too old for logins has no users.
-                    let credentials = self.credentials.as_ref().filter(|it| {
-                        connection.version >= LOGIN_VERSION
-                            && it.apply_to(connection.server.cluster)
-                    });
+                    let credentials = self
+                        .credentials
+                        .as_ref()
+                        .filter(|it| it.apply_to(connection.server.cluster));
                     if credentials.is_some() && dialer.is_exposed() {
                         self.avoid_node(Incompatible::Plaintext).await;
                         continue;
@@ -305,9 +297,8 @@ impl Task {
     }
 
     /// Serves an established connection until it fails. Returns whether it has delivered any response.
-    async fn serve(&mut self, connection: Connection<AnyNode>) -> bool {
+    async fn serve(&mut self, connection: Connection<NativeClient>) -> bool {
         let Connection { client, server: _, version, mut dispatch } = connection;
-        let describes = version >= KvRequest::Describe {}.since();
         let mut calls = FuturesUnordered::new();
         let mut in_flight = [0_usize; LANES.len()];
         let mut responded = false;
@@ -322,21 +313,25 @@ impl Task {
             }
             if let Some(job) = self.held_control.take() {
                 let call = match job {
-                    ControlJob::Status { reply } => Call::Status { reply, describes },
+                    ControlJob::Status { reply } => Call::Status { reply },
+                    ControlJob::Manage(job) if version < job.request.first_version() => {
+                        drop(job.reply.send(None));
+                        continue;
+                    }
                     ControlJob::Manage(job) => Call::Manage(job),
                 };
                 calls.push(perform(client.clone(), call));
             }
             for lane in LANES {
-                while in_flight[lane.number()] < in_flight_max(lane, &client) {
-                    let Some(call) = self.next_batch(lane, version) else { break };
+                while in_flight[lane.number()] < in_flight_max(lane) {
+                    let Some(call) = self.next_batch(lane) else { break };
                     in_flight[lane.number()] += 1;
                     calls.push(perform(client.clone(), call));
                 }
             }
             // Only take jobs that can be sent at once, so that the limit of the queue holds.
             let take = LANES.map(|lane| {
-                let (number, most) = (lane.number(), in_flight_max(lane, &client));
+                let (number, most) = (lane.number(), in_flight_max(lane));
                 self.held[number].is_empty() && in_flight[number] < most
             });
             let received = kv_runtime::select! {
@@ -407,9 +402,9 @@ impl Task {
         self.last_batch[lane] = self.held[lane].len();
     }
 
-    /// Takes the next batch from the waiting jobs of a lane. Drops jobs that are cancelled, that protocol version
-    /// `version` does not support, or whose secret the connection would expose.
-    fn next_batch(&mut self, lane: Lane, version: u16) -> Option<Call> {
+    /// Takes the next batch from the waiting jobs of a lane. Drops jobs that are cancelled, or whose secret the
+    /// connection would expose.
+    fn next_batch(&mut self, lane: Lane) -> Option<Call> {
         let longest = match lane {
             Lane::Write | Lane::Release => BATCH_REQUESTS_MAX.get(),
             Lane::Read | Lane::Stale => self.read_batch_max,
@@ -424,10 +419,8 @@ impl Task {
             let mut replies = Vec::with_capacity(length);
             let (mut timeout, mut is_resumed) = (Duration::ZERO, false);
             for job in held.drain(..length) {
-                let is_known = (version >= NEWEST_VERSION || job.request.since() <= version)
-                    && (version >= TTL_VERSION || job.ttls.is_empty());
                 let is_withheld = is_exposed && has_secret(&job.request);
-                if job.reply.is_closed() || !is_known || is_withheld || !job.ticket.take() {
+                if job.reply.is_closed() || is_withheld || !job.ticket.take() {
                     continue;
                 }
                 let left = job.deadline.saturating_duration_since(now);
@@ -542,11 +535,10 @@ impl Task {
 }
 
 /// Returns the maximum number of batches in flight for a lane.
-const fn in_flight_max(lane: Lane, node: &AnyNode) -> usize {
+const fn in_flight_max(lane: Lane) -> usize {
     match lane {
         Lane::Write | Lane::Read | Lane::Stale | Lane::Renewal | Lane::Release => BATCHES_IN_FLIGHT,
-        Lane::Watch if node.parks_watches() => WATCHES_IN_FLIGHT,
-        Lane::Watch => COUNTED_WATCHES_IN_FLIGHT,
+        Lane::Watch => WATCHES_IN_FLIGHT,
     }
 }
 

@@ -40,7 +40,7 @@ use std::time::Duration;
 
 use kv_types::{
     AdminRequest, BackupRequest, Fault, ManageRequest, ManageResponse, OLDEST_VERSION, Request,
-    Resource, Response, TTL_VERSION, WriteOperation, WriteRequest, ttl::Ttls,
+    Resource, Response, WriteOperation, WriteRequest, ttl::Ttls,
 };
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -399,7 +399,7 @@ impl<'a> Call<'a> {
             if self.cluster != self.directory.cluster_number() && request.names_revision() {
                 return Err(CallError::Failed(recreated()));
             }
-            self.needed = if self.ttls.is_empty() { request.version() } else { TTL_VERSION };
+            self.needed = request.version();
             let affinity = request.affinity();
             let (position, endpoint) =
                 self.directory.route(self.lane, self.avoid, self.needed, affinity);

@@ -3,7 +3,9 @@
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use kv_types::{Consistency, Fault, ManageRequest, ManageResponse, Request, Response, Since as _};
+use kv_types::{
+    Consistency, Fault, ManageRequest, ManageResponse, OLDEST_VERSION, Request, Response,
+};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -19,8 +21,10 @@ pub(super) trait Retried {
     /// Returns the name of the operation, for the call's span.
     fn name(&self) -> &'static str;
 
-    /// Returns the protocol version that introduced the request.
-    fn version(&self) -> u16;
+    /// Returns the oldest protocol version that has the request.
+    fn version(&self) -> u16 {
+        OLDEST_VERSION
+    }
 
     fn has_secret(&self) -> bool {
         false
@@ -50,10 +54,6 @@ impl Retried for Request {
 
     fn name(&self) -> &'static str {
         span::operation(self)
-    }
-
-    fn version(&self) -> u16 {
-        self.since()
     }
 
     fn has_secret(&self) -> bool {

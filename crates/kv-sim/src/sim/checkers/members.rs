@@ -8,8 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kv_replica::ReplicaStatus;
-use kv_state::jobs::Answer;
-use kv_types::{AdminResponse, MemberStatus, Response, WireError};
+use kv_types::{AdminResponse, Fault, MemberStatus, Outcome, Response};
 use raft_core::{LogIndex, Membership, MembershipChange, NodeId, Voters};
 
 use super::view::{Mark, Marks};
@@ -234,7 +233,7 @@ impl Checkers {
     ///
     /// # Errors
     /// Fails if the response contradicts the log.
-    pub fn granted(&mut self, token: Token, answer: &Answer) -> Checked {
+    pub fn granted(&mut self, token: Token, answer: &Outcome<Response>) -> Checked {
         let Some(PendingRequest { node, operator_request, appended }) = self.pending.remove(&token)
         else {
             return Err(format!("I26: {token:?} gets a response without a request: {answer:?}"));
@@ -283,7 +282,7 @@ impl Checkers {
                 return Err(format!("node {node} answers {other:?} to {operator_request:?}"));
             }
             // The outcome is unknown, or the node is halting.
-            (_, Err(WireError::OutcomeUnknown { .. } | WireError::Storage { .. })) => {}
+            (_, Err(Fault::OutcomeUnknown { .. } | Fault::Storage { .. })) => {}
             (_, Err(refusal)) => {
                 let Some(appended) = appended else { return Ok(()) };
                 // Two requests may name the same change, of which one is rejected.

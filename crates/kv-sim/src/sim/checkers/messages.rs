@@ -48,7 +48,7 @@ impl Checkers {
                     "I12: node {node} votes for {to} in term {asked}, on its disk is {ballot:?}"
                 );
             }
-            Message::AppendOk { matched, .. } => {
+            Message::AppendOk { matched, .. } | Message::Durable { index: matched, .. } => {
                 let durable = view.durable.at(matched.0);
                 require!(
                     durable.is_some() && durable == view.log.at(matched.0),
@@ -123,6 +123,10 @@ impl Checkers {
             | Message::ReadIndex { .. }
             | Message::ReadIndexReply { .. }
             | Message::Regressed { .. }
+            | Message::Applied
+            | Message::AppliedReply { .. }
+            | Message::LogEnd { .. }
+            | Message::LogEndReply { .. }
             | Message::SnapshotUnderWay { .. } => {}
         }
         Ok(())

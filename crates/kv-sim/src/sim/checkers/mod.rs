@@ -58,9 +58,9 @@ use std::sync::Arc;
 
 use kv_replica::ReplicaStatus;
 use kv_state::command::{self, Command, Operation};
-use kv_state::jobs::{Answer, Applied};
+use kv_state::jobs::Applied;
 use kv_state::level::Level;
-use kv_types::{OrderedOperation, OrderedTransaction, Response, WireError};
+use kv_types::{Fault, OrderedOperation, OrderedTransaction, Outcome, Response};
 use raft_core::{Body, Entry, Membership, RoleKind};
 
 use self::leases::{End, LeaseTimes};
@@ -337,7 +337,12 @@ impl Checkers {
     ///
     /// # Errors
     /// Returns the violation.
-    pub fn answered(&mut self, index: u64, return_previous: bool, answer: &Answer) -> Checked {
+    pub fn answered(
+        &mut self,
+        index: u64,
+        return_previous: bool,
+        answer: &Outcome<Response>,
+    ) -> Checked {
         if !self.enabled {
             return Ok(());
         }
@@ -349,15 +354,18 @@ impl Checkers {
         };
         let agrees = match (modeled, answer) {
             // The disk failed during the apply: the node halts, and the outcome is unknown.
-            (_, Err(WireError::Storage { .. })) => true,
+            (_, Err(Fault::Storage { .. })) => true,
             // The write was applied, but the data for its response is compacted.
-            (Expected::Response(modeled), Err(WireError::OutcomeUnknown { .. })) => {
+            (
+                Expected::Response(modeled),
+                Err(Fault::OutcomeUnknown { .. } | Fault::ResponseLost { .. }),
+            ) => {
                 let read = self.oldest_read.get(&index).copied();
                 shown_at(modeled).into_iter().chain(read).any(|shown| shown < self.model.oldest())
             }
             (
                 Expected::Response(Response::Refused { revision, .. }),
-                Err(WireError::Compacted { .. }),
+                Err(Fault::Compacted { .. }),
             ) => *revision < self.model.oldest(),
             (Expected::Response(expected), Ok(response)) => {
                 let mut expected = expected.clone();
@@ -370,15 +378,15 @@ impl Checkers {
                 expected == *response
             }
             (Expected::SessionExpired, Err(error)) => {
-                matches!(error, WireError::SessionExpired { .. })
+                matches!(error, Fault::SessionExpired { .. })
             }
-            (Expected::BadSequence, Err(error)) => matches!(error, WireError::BadSequence { .. }),
+            (Expected::BadSequence, Err(error)) => matches!(error, Fault::BadSequence { .. }),
             (Expected::LeaseNotFound, Err(error)) => {
-                matches!(error, WireError::LeaseNotFound { .. })
+                matches!(error, Fault::LeaseNotFound { .. })
             }
-            (Expected::Compacted, Err(error)) => matches!(error, WireError::Compacted { .. }),
+            (Expected::Compacted, Err(error)) => matches!(error, Fault::Compacted { .. }),
             (Expected::FutureRevision, Err(error)) => {
-                matches!(error, WireError::FutureRevision { .. })
+                matches!(error, Fault::FutureRevision { .. })
             }
             (Expected::Response(_), Err(_))
             | (

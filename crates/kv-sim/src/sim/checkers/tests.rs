@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_state::jobs::Answer;
 use kv_state::level::Level;
 use kv_types::{AdminResponse, MemberStatus};
 use raft_core::{
@@ -399,7 +398,7 @@ impl Cluster {
 }
 
 /// Returns the response to a change that resulted in `membership`.
-fn members_response(membership: &Membership) -> Answer {
+fn members_response(membership: &Membership) -> Outcome<Response> {
     let member = |(id, _): (&raft_core::NodeId, _)| MemberStatus {
         id: id.get(),
         peer_addr: String::new(),
@@ -410,9 +409,9 @@ fn members_response(membership: &Membership) -> Answer {
     Ok(Response::Admin(AdminResponse::Members { revision: 1, members }))
 }
 
-fn refused() -> Answer {
+fn refused() -> Outcome<Response> {
     let reason = "no".to_owned();
-    Err(WireError::ChangeRefused { node: 1, reason, retry_after_ms: 0 })
+    Err(Fault::ChangeRefused { node: 1, reason: reason.into(), retry_after_ms: 0 })
 }
 
 #[test]

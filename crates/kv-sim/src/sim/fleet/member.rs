@@ -8,8 +8,8 @@ use kv_node::Promotions;
 use kv_node::discovery::{Query, Reply, View, changes_for};
 use kv_replica::roll_call::{Call, CallOutcome, Marks, RollCall, Verdict};
 use kv_replica::{
-    HistoryConfig, InForce, Outbox, Outputs, Parts, Proposal, ReplicaConfig, ReplicaFailure,
-    ReplicaInput, ReplicaStatus, StorageConfig, kept, plan_with_attributes,
+    HistoryConfig, InForce, Outputs, Parts, Proposal, ReplicaConfig, ReplicaFailure, ReplicaInput,
+    ReplicaStatus, StorageConfig, kept, plan_with_attributes,
 };
 use kv_state::command;
 use kv_state::jobs::ApplyJob;
@@ -18,8 +18,7 @@ use kv_state::limits::Limits;
 use kv_types::{Request, Response};
 use lsm_store::Executor;
 use raft_core::{
-    LogIndex, Membership, Micros, NodeId, Quarantine, RoleKind, Term,
-    peer::{Message, Packet},
+    Envelope, LogIndex, Membership, Message, Micros, NodeId, Quarantine, RoleKind, Term,
 };
 use raft_log::LogJob;
 
@@ -115,7 +114,7 @@ impl Fleet {
         let Some(member) = self.member_mut(at) else { return };
         let consensus = &mut member.parts.consensus;
         if now >= consensus.deadline() {
-            consensus.input(now, ReplicaInput::Timer);
+            consensus.handle(now, ReplicaInput::Timer);
         }
         let status = consensus.status();
         if status.role == RoleKind::Leader
@@ -123,13 +122,12 @@ impl Fleet {
                 member.promotions.due(now, &status.membership, || consensus.peers())
         {
             consensus
-                .input(now, ReplicaInput::ChangeMembership { plan: change.into(), waiter: None });
+                .handle(now, ReplicaInput::ChangeMembership { plan: change.into(), waiter: None });
         }
-        let mut outbox = Outbox::default();
         match member.roll_call.judge(now, consensus, raft_core::Config::default().election_min) {
             Some(Verdict::Keep(reason)) => return self.keep_copy(at, &reason),
             Some(Verdict::Halt(halted)) => return self.halt(at, &halted),
-            None => consensus.flush_into(now, &mut out, &mut outbox),
+            None => consensus.flush(now, &mut out),
         }
         let (marks, deadline) = (member.roll_call.take_due(now, consensus), consensus.deadline().0);
         if let Some(InForce { membership, at, is_committed: true }) = out.membership.take() {
@@ -157,25 +155,20 @@ impl Fleet {
                 self.fail(format!("F5: machine {at} is quarantined, but has lost nothing"));
             }
         }
-        self.perform(at, &status, out, outbox);
+        self.perform(at, &status, out);
     }
 
-    fn perform(
-        &mut self,
-        at: usize,
-        status: &ReplicaStatus,
-        out: Outputs<Waiter>,
-        outbox: Outbox<Waiter>,
-    ) {
+    fn perform(&mut self, at: usize, status: &ReplicaStatus, out: Outputs<Waiter>) {
         let (now, cluster, id) = (Micros(self.now), status.cluster_id, status.node_id);
         for change in out.events.iter().filter(|it| it.role == RoleKind::Leader) {
             self.log(|| format!("machine {at} leads term {}", change.term));
             let checked = self.ledger.leads(cluster, change.term, id);
             self.check(checked);
         }
-        for packet in outbox.packets {
-            if let Some(to) = self.host_of(cluster, packet.to).filter(|to| self.accepts(*to, at)) {
-                self.deliver(self.pid(to), Event::Message(packet));
+        for envelope in out.send {
+            if let Some(to) = self.host_of(cluster, envelope.to).filter(|to| self.accepts(*to, at))
+            {
+                self.deliver(self.pid(to), Event::Message(envelope));
             }
         }
         let has_jobs = !out.apply.is_empty() || !out.fetch.is_empty();
@@ -187,13 +180,13 @@ impl Fleet {
             }
             let Some(Member { parts, .. }) = self.member_mut(at) else { return };
             let (done, answers) = parts.applier.handle(job);
-            parts.consensus.input(now, ReplicaInput::ApplyDone(done));
+            parts.consensus.handle(now, ReplicaInput::ApplyDone(done));
             self.acknowledged
                 .extend(answers.iter().filter_map(|(key, it)| key.filter(|_| it.is_ok())));
         }
         let Some(Member { parts, .. }) = self.member_mut(at) else { return };
         for job in out.fetch {
-            parts.consensus.input(now, ReplicaInput::Fetched(parts.log_reader.handle(job)));
+            parts.consensus.handle(now, ReplicaInput::Fetched(parts.log_reader.handle(job)));
         }
         match out.fatal {
             Some(ReplicaFailure::Removed { .. }) => self.restart_removed(at),
@@ -256,11 +249,11 @@ impl Fleet {
             && !self.is_cut(from, to)
     }
 
-    pub(super) fn on_message(&mut self, at: usize, packet: Packet) {
+    pub(super) fn on_message(&mut self, at: usize, envelope: Envelope) {
         let now = Micros(self.now);
         let Some(member) = self.member_mut(at) else { return };
-        if member.roll_call.admits(now, &mut member.parts.consensus, &packet) {
-            member.parts.consensus.input(now, ReplicaInput::Packet(packet));
+        if member.roll_call.admits(now, &mut member.parts.consensus, &envelope) {
+            member.parts.consensus.handle(now, ReplicaInput::Message(envelope));
             self.drive(at);
         }
     }
@@ -269,7 +262,7 @@ impl Fleet {
         let now = Micros(self.now);
         let Some(member) = self.member_mut(at) else { return };
         let done = member.parts.log_writer.handle(std::mem::take(&mut member.unwritten));
-        member.parts.consensus.input(now, ReplicaInput::LogDone(done));
+        member.parts.consensus.handle(now, ReplicaInput::LogDone(done));
         self.drive(at);
     }
 
@@ -328,8 +321,8 @@ impl Fleet {
             } else if member.knows_removed(caller) && is_heard {
                 // The refusal in the handshake.
                 let msg = Message::Removed { at: member.committed.1 };
-                let packet = Packet { from: id, to: caller, term: Term(0), msg };
-                self.deliver(from, Event::Message(packet));
+                let envelope = Envelope { from: id, to: caller, term: Term(0), msg };
+                self.deliver(from, Event::Message(envelope));
             }
         }
         self.deliver(from, Event::CallEnded { id, outcome });
@@ -373,7 +366,10 @@ impl Fleet {
         });
         let outcome = plan.map(|plan| {
             if let Some(member) = self.member_mut(at).filter(|_| !plan.change.0.is_empty()) {
-                member.parts.consensus.change_membership(now, plan, None);
+                member
+                    .parts
+                    .consensus
+                    .handle(now, ReplicaInput::ChangeMembership { plan, waiter: None });
             }
         });
         self.drive(at);
@@ -391,7 +387,7 @@ impl Fleet {
             };
             let (command, waiter) = (command::encode(&write), Some(key));
             let proposal = Proposal { command, return_previous: false, waiter };
-            leader.parts.consensus.input(now, ReplicaInput::Propose(vec![proposal]));
+            leader.parts.consensus.handle(now, ReplicaInput::Propose(vec![proposal]));
             self.drive(at);
         }
     }

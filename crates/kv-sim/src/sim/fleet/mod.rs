@@ -26,7 +26,7 @@ use std::panic::{self, AssertUnwindSafe};
 use kv_node::discovery::{Query, Reply};
 use kv_replica::roll_call::{Call, CallOutcome, Marks};
 use lsm_store::vfs::MemVfs;
-use raft_core::{NodeId, peer::Packet};
+use raft_core::{Envelope, NodeId};
 
 use self::faults::{Image, Sighting};
 use self::ledger::Ledger;
@@ -84,7 +84,7 @@ enum Event {
     Query { from: Pid, query: Query },
     Reply { from: usize, reply: Box<Result<Reply, String>> },
     Timer,
-    Message(Packet),
+    Message(Envelope),
     LogWritten,
     MarksWritten(Marks),
     Call { from: Pid, id: NodeId, call: Call },
@@ -250,7 +250,7 @@ impl Fleet {
             Event::BeginRound => self.begin_round(at),
             Event::Reply { from, reply } => self.on_reply(at, from, *reply),
             Event::Timer => self.drive(at),
-            Event::Message(packet) => self.on_message(at, packet),
+            Event::Message(envelope) => self.on_message(at, envelope),
             Event::LogWritten => self.on_log_written(at),
             Event::MarksWritten(marks) => self.on_marks_written(at, &marks),
             Event::CallEnded { id, outcome } => self.on_call_ended(at, id, outcome),

@@ -33,8 +33,8 @@ use std::{
 
 use bytes::Bytes;
 use kv_types::{
-    ANONYMOUS, AccessReport, BACKUP, ClusterAlarm, KeyRange, METRICS, OPERATOR, Permission, READER,
-    ROOT, Redacted, RoleReport, TokenId, UserReport, WireError,
+    ANONYMOUS, AccessReport, BACKUP, ClusterAlarm, Fault, KeyRange, METRICS, OPERATOR, Permission,
+    READER, ROOT, Redacted, RoleReport, TokenId, UserReport,
     revocation::{ROLE_PREFIX, Revocation},
     show_name,
 };
@@ -314,9 +314,9 @@ impl Access {
     }
 
     /// Returns the error for a lease with keys that a user may not write. It names no key, since the user may not know them.
-    pub fn lease_denied(&self, node: u64, user: UserId, lease: u64) -> WireError {
+    pub fn lease_denied(&self, node: u64, user: UserId, lease: u64) -> Fault {
         let name = self.shown_name(user);
-        WireError::Denied {
+        Fault::Denied {
             node,
             reason: format!(
                 "{name} may not use lease {lease}, which has keys that {name} may not write"
@@ -339,7 +339,7 @@ impl Access {
     }
 
     /// Returns the error for a user who lacks a permission.
-    pub fn denied(&self, node: u64, user: UserId, need: Need<'_>) -> WireError {
+    pub fn denied(&self, node: u64, user: UserId, need: Need<'_>) -> Fault {
         let name = self.shown_name(user);
         let (what, of_kind): (String, fn(&Permission) -> bool) = match need {
             Need::Something | Need::Login => ("use this cluster".to_owned(), |_| true),
@@ -375,7 +375,7 @@ impl Access {
             (_, []) => "an administrator can permit it: kvctl role --help".to_owned(),
             (_, permitted) => format!("{name} may {}", permitted.join(", ")),
         };
-        WireError::Denied { node, reason: format!("{name} may not {what}"), advice }
+        Fault::Denied { node, reason: format!("{name} may not {what}"), advice }
     }
 
     /// Returns all users and roles, without secrets.

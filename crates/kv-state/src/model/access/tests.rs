@@ -176,7 +176,7 @@ fn user_ids_are_not_reused() {
 fn denial_names_user_action_and_permissions() {
     let access = example();
     let denied = |user, need| {
-        let WireError::Denied { reason, advice, .. } = access.denied(1, user, need) else {
+        let Fault::Denied { reason, advice, .. } = access.denied(1, user, need) else {
             panic!("it is denied")
         };
         format!("{reason}: {advice}")

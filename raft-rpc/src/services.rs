@@ -1,19 +1,22 @@
-//! The services from protocol version 11, which carry the types that can grow. They take the place of [`Kv`](crate::Kv),
-//! [`Peer`](crate::Peer) and [`Forward`](crate::Forward), on connections of the same purposes.
+//! The services of a node, other than [`Peer`](crate::Peer). The order of their methods is the wire format.
 
 use bytes::Bytes;
 use kv_types::{
     AdminRequest, FORWARDED_READS_VERSION, Growing, LoggedIn, Login, ManageRequest, ManageResponse,
-    NodeDescription, NodeQuery, NodeReply, NodeStatus, OVERLOAD_VERSION, Outcome, Response, Since,
-    TTL_VERSION, TYPED_VERSION, TimedRequest, WatchRequest, ttl::Ttls,
+    NodeDescription, NodeQuery, NodeReply, NodeStatus, OLDEST_VERSION, Outcome, RepairRequest,
+    RepairResponse, Response, SnapshotAsk, SnapshotPart, SnapshotRefusal, TimedRequest,
+    WatchRequest, ttl::Ttls,
 };
-use raft_core::peer::Packet;
 use serde::{Deserialize, Serialize};
+
+use crate::Since;
 
 /// The requests of clients (handshake purpose `Client`).
 #[tarpc::service]
 pub trait Native {
-    /// Like [`Kv::execute`](crate::Kv::execute). It stays the first call, by which the codec recognizes a batch.
+    /// Executes a batch and returns the responses in request order. The requests run concurrently, so only their
+    /// revisions order them. The call returns when the slowest one completes, so clients batch reads and writes apart.
+    /// The codec recognizes it as call 0.
     async fn execute(batch: Vec<TimedRequest>) -> Vec<Outcome<Response>>;
     /// Returns the node's view of itself and the cluster.
     async fn status() -> NodeStatus;
@@ -23,7 +26,7 @@ pub trait Native {
     async fn describe() -> Growing<NodeDescription>;
     /// Authenticates all later requests on this connection.
     async fn login(login: Growing<Login>) -> Outcome<Growing<LoggedIn>>;
-    /// Returns the node's metrics.
+    /// Returns the node's metrics in the `OpenMetrics` or the classic Prometheus text format.
     async fn metrics(open_metrics: bool) -> Outcome<String>;
     /// Executes an operator's request.
     async fn manage(request: ManageRequest, timeout_ms: u32) -> Outcome<ManageResponse>;
@@ -31,13 +34,6 @@ pub trait Native {
     async fn execute_with_ttls(batch: Vec<(TimedRequest, Ttls)>) -> Vec<Outcome<Response>>;
     /// Polls for a watch that a node has accepted before. The response is that to a batch of one.
     async fn resume_watch(watch: WatchRequest, timeout_ms: u32) -> Vec<Outcome<Response>>;
-}
-
-/// Consensus messages (handshake purpose `Raft`).
-#[tarpc::service]
-pub trait Replication {
-    /// Like [`Peer::deliver`](crate::Peer::deliver). The response to a probe is sent at once, with all that are delayed.
-    async fn deliver(batch: Vec<Packet>, is_probe: bool);
 }
 
 /// The requests that a follower forwards (handshake purpose `Forward`). They are never forwarded again.
@@ -96,16 +92,19 @@ pub struct Write {
     pub return_previous: bool,
 }
 
-macro_rules! since_typed_version {
-    ($($message:ty),*) => {$(
-        impl Since for $message {
-            fn since(&self) -> u16 {
-                TYPED_VERSION
-            }
-        }
-    )*};
+/// Snapshots of the state (handshake purpose `Snapshot`).
+#[tarpc::service]
+pub trait Snapshots {
+    /// Serves one snapshot request. A receiver has one request in flight at a time.
+    async fn fetch(ask: SnapshotAsk) -> Result<SnapshotPart, SnapshotRefusal>;
 }
-since_typed_version!(ReplicationRequest, ReplicationResponse);
+
+/// The data that a damaged member has lost (handshake purpose `Repair`).
+#[tarpc::service]
+pub trait Repairs {
+    /// Serves one request. A member has one request in flight at a time.
+    async fn repair(request: RepairRequest) -> RepairResponse;
+}
 
 impl Since for NativeRequest {
     fn since(&self) -> u16 {
@@ -116,8 +115,9 @@ impl Since for NativeRequest {
             | Self::Describe {}
             | Self::Login { .. }
             | Self::Metrics { .. }
-            | Self::Manage { .. } => TYPED_VERSION,
-            Self::ExecuteWithTtls { .. } | Self::ResumeWatch { .. } => TTL_VERSION,
+            | Self::ExecuteWithTtls { .. }
+            | Self::ResumeWatch { .. } => OLDEST_VERSION,
+            Self::Manage { request, .. } => request.first_version(),
         }
     }
 }
@@ -125,48 +125,16 @@ impl Since for NativeRequest {
 impl Since for LeaderRequest {
     fn since(&self) -> u16 {
         match self {
-            Self::Write { .. } | Self::Administer { .. } | Self::Query { .. } => TYPED_VERSION,
-            Self::Measure {} | Self::Echo { .. } => OVERLOAD_VERSION,
+            Self::Write { .. }
+            | Self::Administer { .. }
+            | Self::Query { .. }
+            | Self::Measure {}
+            | Self::Echo { .. } => OLDEST_VERSION,
             Self::Read { .. } | Self::Access {} => FORWARDED_READS_VERSION,
         }
     }
 }
 
-fn translate<T>(outcome: &mut Outcome<T>, version: u16) {
-    if let Err(fault) = outcome {
-        fault.translate(version);
-    }
-}
+impl Since for SnapshotsRequest {}
 
-impl Since for NativeResponse {
-    fn since(&self) -> u16 {
-        TYPED_VERSION
-    }
-
-    fn translate_errors(&mut self, version: u16) {
-        match self {
-            Self::Execute(batch) | Self::ExecuteWithTtls(batch) | Self::ResumeWatch(batch) => {
-                batch.iter_mut().for_each(|it| translate(it, version))
-            }
-            Self::Login(outcome) => translate(outcome, version),
-            Self::Metrics(outcome) => translate(outcome, version),
-            Self::Manage(outcome) => translate(outcome, version),
-            Self::Status(_) | Self::Ping(()) | Self::Describe(_) => {}
-        }
-    }
-}
-
-impl Since for LeaderResponse {
-    fn since(&self) -> u16 {
-        TYPED_VERSION
-    }
-
-    fn translate_errors(&mut self, version: u16) {
-        match self {
-            Self::Write(batch) => batch.iter_mut().for_each(|it| translate(it, version)),
-            Self::Administer(outcome) => translate(outcome, version),
-            Self::Query(outcome) => translate(outcome, version),
-            Self::Measure(_) | Self::Echo(_) | Self::Read(_) | Self::Access(_) => {}
-        }
-    }
-}
+impl Since for RepairsRequest {}
