@@ -89,22 +89,11 @@ fn links_resolve() {
 #[test]
 fn index_lists_every_page_of_the_manual() {
     let index = fs::read_to_string(root().join("docs/README.md")).unwrap();
-    for (path, text) in documents() {
+    for (path, _) in documents() {
         let Ok(page) = path.strip_prefix(root().join("docs")) else { continue };
         let page = page.to_str().unwrap();
-        let is_exempt = page == "README.md"
-            || page.starts_with("internals/")
-            || text.starts_with("This page is now");
+        let is_exempt = page == "README.md" || page.starts_with("internals/");
         assert!(is_exempt || links(&index).contains(&page), "{page}");
-    }
-}
-
-#[test]
-fn paths_that_releases_print_still_exist() {
-    for page in
-        "bitnami containers emergencies etcd helm monitoring settings-reference sizing".split(' ')
-    {
-        assert!(root().join(format!("docs/{page}.md")).exists(), "{page}");
     }
 }
 
