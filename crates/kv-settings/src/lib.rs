@@ -32,8 +32,6 @@ mod given;
 mod listeners;
 mod log;
 mod members;
-#[cfg(test)]
-mod release_0_1;
 mod resolve;
 pub mod setting;
 mod tls;
