@@ -26,26 +26,22 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 35] = [
+const ARROWS: [(&str, &[&str]); 34] = [
     ("raft-core", &[]),
     ("crates/lsm-table", &[]),
     ("lsm-store", &["lsm-table"]),
     ("crates/raft-log", &["lsm-store", "raft-core"]),
-    ("crates/kv-units", &[]),
     ("crates/kv-types", &["raft-core"]),
     ("crates/kv-runtime", &[]),
     ("crates/kv-net", &["kv-runtime", "kv-types", "raft-core"]),
     ("crates/etcd-wire", &["kv-net", "kv-runtime", "kv-types"]),
     ("raft-rpc", &["kv-net", "kv-runtime", "kv-types", "raft-core"]),
-    (
-        "crates/kv-client-core",
-        &["kv-net", "kv-runtime", "kv-types", "kv-units", "raft-core", "raft-rpc"],
-    ),
+    ("crates/kv-client-core", &["kv-net", "kv-runtime", "kv-types", "raft-core", "raft-rpc"]),
     ("crates/kv-jsonl", &["kv-types"]),
     ("crates/kv-kubernetes", &[]),
     ("crates/kv-yaml", &[]),
-    ("crates/kv-diff", &["kv-kubernetes", "kv-units"]),
-    ("crates/kv-backup", &["kv-client-core", "kv-jsonl", "kv-types", "kv-units"]),
+    ("crates/kv-diff", &["kv-kubernetes", "kv-types"]),
+    ("crates/kv-backup", &["kv-client-core", "kv-jsonl", "kv-types"]),
     (
         "crates/kv-cli",
         &[
@@ -57,7 +53,6 @@ const ARROWS: [(&str, &[&str]); 35] = [
             "kv-kubernetes",
             "kv-net",
             "kv-types",
-            "kv-units",
             "kv-yaml",
             "raft-core",
             "raft-rpc",
@@ -68,24 +63,15 @@ const ARROWS: [(&str, &[&str]); 35] = [
     ("crates/kv-replica", &["kv-state", "kv-types", "lsm-store", "raft-core", "raft-log"]),
     (
         "crates/kv-config",
-        &["kv-net", "kv-replica", "kv-state", "kv-types", "kv-units", "raft-core", "raft-rpc"],
+        &["kv-net", "kv-replica", "kv-state", "kv-types", "raft-core", "raft-rpc"],
     ),
     (
         "crates/kv-settings",
-        &["kv-config", "kv-net", "kv-replica", "kv-state", "kv-types", "kv-units", "raft-core"],
+        &["kv-config", "kv-net", "kv-replica", "kv-state", "kv-types", "raft-core"],
     ),
     (
         "crates/kv-telemetry",
-        &[
-            "kv-config",
-            "kv-net",
-            "kv-replica",
-            "kv-runtime",
-            "kv-state",
-            "kv-types",
-            "kv-units",
-            "raft-core",
-        ],
+        &["kv-config", "kv-net", "kv-replica", "kv-runtime", "kv-state", "kv-types", "raft-core"],
     ),
     (
         "crates/kv-node",
@@ -150,7 +136,6 @@ const ARROWS: [(&str, &[&str]); 35] = [
             "kv-settings",
             "kv-state",
             "kv-types",
-            "kv-units",
             "kv-yaml",
             "lsm-store",
             "raft-core",
@@ -173,7 +158,6 @@ const ARROWS: [(&str, &[&str]); 35] = [
             "kv-state",
             "kv-telemetry",
             "kv-types",
-            "kv-units",
             "lsm-store",
             "raft-core",
             "raft-log",
@@ -218,11 +202,11 @@ const ARROWS: [(&str, &[&str]); 35] = [
         &[
             "etcd-wire",
             "kv-client",
-            "kv-types",
             "kv-replica",
             "kv-server",
             "kv-sim",
             "kv-state",
+            "kv-types",
             "lsm-store",
             "raft-core",
             "raft-rpc",

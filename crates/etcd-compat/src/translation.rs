@@ -56,7 +56,7 @@ impl Translation {
     /// Returns the value of a duration flag, or records an error. A negative duration is zero.
     pub(super) fn duration(&mut self, flag: &'static str) -> Option<Duration> {
         let text = self.text(flag);
-        let duration = kv_units::go_duration(text.trim_start_matches('-'));
+        let duration = kv_types::units::go_duration(text.trim_start_matches('-'));
         let duration = duration.map_err(|message| self.error(flag, message));
         duration.ok().map(|duration| if text.starts_with('-') { Duration::ZERO } else { duration })
     }

@@ -26,7 +26,7 @@ mod spill_map;
 pub use error::BackupError;
 pub use files::{blocking, directory};
 pub use keys::{Encrypting, Keys};
-pub use kv_units::Warning;
+pub use kv_types::units::Warning;
 pub use lease_ttls::lease_ttls;
 pub use observer::{Observer, Progress};
 pub use slot::{Slot, slot_name};

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use kv_units::Warning;
+use kv_types::units::Warning;
 
 /// Receives the messages and the progress of long operations, from any thread.
 pub trait Observer: fmt::Debug + Send + Sync {

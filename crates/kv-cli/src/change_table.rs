@@ -5,7 +5,7 @@
 use std::iter::zip;
 
 use kv_diff::{Row, checksum, escape};
-use kv_units::counted;
+use kv_types::units::counted;
 use unicode_width::{UnicodeWidthChar as _, UnicodeWidthStr as _};
 
 use crate::failure::Failure;

@@ -1,7 +1,7 @@
 //! Turns `--endpoints` into the addresses that commands dial.
 
 use futures::future::select_ok;
-use kv_units::Endpoint;
+use kv_types::units::Endpoint;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
@@ -15,7 +15,7 @@ const HINT: &str = "pass --endpoints HOST[:PORT], or several separated by commas
 /// # Errors
 /// An endpoint is malformed, or has the scheme `https` while TLS is not configured.
 pub(crate) fn normalize(global: &mut Global) -> Result<Vec<Endpoint>, Failure> {
-    let endpoints = kv_units::endpoints(&global.endpoints.join(","))
+    let endpoints = kv_types::units::endpoints(&global.endpoints.join(","))
         .map_err(|message| Failure::usage(message, HINT))?;
     if endpoints.is_empty() {
         return Err(Failure::usage("no endpoint given", HINT));

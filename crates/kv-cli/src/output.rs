@@ -5,7 +5,7 @@
 //!
 //! Colours and truncation to the screen width apply only on a terminal; a piped table is complete.
 
-use kv_units::{is_control, replace_controls, sanitize_json};
+use kv_types::units::{is_control, replace_controls, sanitize_json};
 use std::borrow::Cow;
 use std::fmt;
 use std::io::{self, BufWriter, IsTerminal as _, StdoutLock, Write as _};
@@ -19,7 +19,7 @@ use rustix::io::retry_on_intr;
 
 use crate::args::Format;
 use crate::failure::{Failure, Report};
-use kv_units::Warning;
+use kv_types::units::Warning;
 
 /// The length at which a table cell is truncated, however wide the output is.
 pub(crate) const CELL_CHARACTERS: usize = 120;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use kv_backup::Observer;
-use kv_units::Warning;
+use kv_types::units::Warning;
 use tokio::time::timeout;
 
 use crate::output::{Print as _, moves_cursor, narrate, sanitize, set_progress_bar};

@@ -140,7 +140,7 @@ fn parse_time<Tz: TimeZone>(
         local
     } else {
         let age = text.trim_suffix("ago").trim_end();
-        return Ok(When::Ago(kv_units::duration(age).map_err(|_not_a_duration| EXAMPLES)?));
+        return Ok(When::Ago(kv_types::units::duration(age).map_err(|_not_a_duration| EXAMPLES)?));
     };
     check_zone()?;
     match now.timezone().from_local_datetime(&local) {

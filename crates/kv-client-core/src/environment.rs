@@ -150,7 +150,7 @@ impl Variables {
         let invalid = |reason: String| {
             Error::bad_input(format!("{ENDPOINTS}: {reason}"), "for example kv-0:3331,kv-1:3331")
         };
-        let endpoints = kv_units::endpoints(text).map_err(invalid)?;
+        let endpoints = kv_types::units::endpoints(text).map_err(invalid)?;
         if endpoints.is_empty() {
             return Err(invalid("no endpoint given".to_owned()));
         }

@@ -61,7 +61,7 @@ impl JwtConfig {
         let algorithm: Algorithm = method
             .parse()
             .map_err(|_unknown| format!("unsupported sign-method `{method}`: use {METHODS}"))?;
-        let ttl = option("ttl").map_or(Ok(TTL), kv_units::go_duration);
+        let ttl = option("ttl").map_or(Ok(TTL), kv_types::units::go_duration);
         let ttl = ttl.map_err(|error| format!("invalid ttl: {error}"))?;
         let read = |name| {
             let read = |path| {

@@ -1,6 +1,6 @@
 //! Turns bytes into one line of text in which each of them can be seen.
 
-use kv_units::is_control;
+use kv_types::units::is_control;
 use xxhash_rust::xxh3::xxh3_64;
 
 const SPACE: &str = "\\x20";

@@ -2,7 +2,7 @@
 
 use std::{fmt, iter::zip, ops::Range};
 
-use kv_units::counted;
+use kv_types::units::counted;
 use serde::Serialize;
 
 use crate::escape::{

@@ -43,6 +43,7 @@ mod timeline;
 mod tls_report;
 mod transaction;
 pub mod ttl;
+pub mod units;
 mod value;
 mod version;
 

@@ -13,7 +13,7 @@ use kv_net::tls::is_loopback;
 use kv_node::cluster::tls::NodeTls;
 use kv_replica::refuse_etcd_directory;
 use kv_settings::configure::{Configured, configure};
-use kv_units::Warning;
+use kv_types::units::Warning;
 use lsm_store::vfs::RealVfs;
 
 use super::{exit, output};

@@ -11,7 +11,7 @@ use std::{
 
 use super::line_queue::LineQueue;
 use crate::config::ConfigError;
-use kv_units::Warning;
+use kv_types::units::Warning;
 
 /// The longest wait for a message to be written. Waiting keeps the two streams in order on a terminal.
 const MESSAGE_TIMEOUT: Duration = Duration::from_millis(100);

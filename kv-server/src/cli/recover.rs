@@ -13,7 +13,7 @@ use kv_replica::{
     OpenError, RecoverError, Recovery, describe_recovery, recover_at, recover_readable,
 };
 use kv_state::damage::name_keys;
-use kv_units::Warning;
+use kv_types::units::Warning;
 use lsm_store::vfs::{RealVfs, Vfs};
 
 use super::{exit, output};

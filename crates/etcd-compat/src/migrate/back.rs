@@ -32,11 +32,11 @@ use kv_state::{
     level::Level,
 };
 use kv_types::{
-    AccessBackup, BACKUP, OPERATOR, Permission, ROOT, bcrypt_cost, revocation::Revocation,
+    AccessBackup, BACKUP, OPERATOR, Permission, ROOT, bcrypt_cost,
+    revocation::Revocation,
     show_name,
+    units::{Warning, counted},
 };
-use kv_units::Warning;
-use kv_units::counted;
 use lsm_store::{
     small_file,
     vfs::{RealVfs, Vfs, create_dir_durable},

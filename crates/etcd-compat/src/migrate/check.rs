@@ -28,8 +28,10 @@ use kv_node::cluster::tls::NodeTls;
 use kv_replica::{Assignment, Progress, StorageConfig, check_name, main_address};
 use kv_settings::{OperationsConfig, ServerConfig};
 use kv_state::identity::IDENTITY_FILE;
-use kv_types::ChangeLog as _;
-use kv_units::{counted, replace_controls};
+use kv_types::{
+    ChangeLog as _,
+    units::{counted, replace_controls},
+};
 use raft_core::{Membership, NodeInfo};
 use rustix::fs::{Access, access, statvfs};
 

@@ -21,7 +21,7 @@ use kv_net::{
     Connector as _, Io, TcpConnector,
     tls::{Identity, TlsConnector},
 };
-use kv_units::Endpoint;
+use kv_types::units::Endpoint;
 use tokio::{net::lookup_host, time::timeout};
 
 use kv_settings::TlsConfig;
@@ -73,7 +73,7 @@ impl Dialer {
     /// Connects to the first of the comma-separated `urls` that responds.
     pub(super) async fn connect(&self, urls: &str) -> Result<Connection, Failure> {
         let mut failure = "there is no client URL".to_owned();
-        for endpoint in kv_units::endpoints_with_default_port(urls, ETCD_PORT)? {
+        for endpoint in kv_types::units::endpoints_with_default_port(urls, ETCD_PORT)? {
             failure = match timeout(TIMEOUT, self.connect_to(&endpoint)).await {
                 Ok(Ok(connection)) => return Ok(connection),
                 Ok(Err(error)) => format!("{}: {error}", endpoint.address),
@@ -85,7 +85,7 @@ impl Dialer {
 
     /// Reads the load of a member from the first of the comma-separated `urls` that serves its metrics.
     pub(super) async fn load(&self, urls: &str) -> Option<Load> {
-        for endpoint in kv_units::endpoints_with_default_port(urls, ETCD_PORT).ok()? {
+        for endpoint in kv_types::units::endpoints_with_default_port(urls, ETCD_PORT).ok()? {
             let load = async {
                 Load::of(
                     &Metrics::fetch(self.dial(&endpoint).await.ok()?, endpoint.requires_tls)

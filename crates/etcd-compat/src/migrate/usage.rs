@@ -3,7 +3,7 @@
 use etcd_wire::metrics::Metrics;
 use kv_node::base::memory::MemoryBudget;
 use kv_state::LEASES_MAX;
-use kv_units::counted;
+use kv_types::units::counted;
 
 /// The steps in which more memory is advised.
 const MEMORY_STEP: u64 = 256 << 20;

@@ -14,8 +14,8 @@ use kv_state::{
 use kv_types::{
     AccessChange, BCRYPT_COST_MAX, ChangeLog as _, EtcdImport, ImportStage, ROOT, RestoreMode,
     WriteOperation, WriteRequest, bcrypt_cost,
+    units::{counted, show_size},
 };
-use kv_units::{counted, show_size};
 use lsm_store::{
     Executor,
     vfs::{RealVfs, Vfs},

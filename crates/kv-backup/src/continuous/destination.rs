@@ -230,7 +230,7 @@ impl Destination {
     pub(super) async fn get(&self, file: &str) -> Result<Bytes, BackupError> {
         let read = match self.clients.general.get(&Location::from(file)).await {
             Ok(found) if found.meta.size > FILE_BYTES_MAX => {
-                let [size, max] = [found.meta.size, FILE_BYTES_MAX].map(kv_units::show_size);
+                let [size, max] = [found.meta.size, FILE_BYTES_MAX].map(kv_types::units::show_size);
                 return Err(
                     self.bad(file, &format!("is damaged: it has {size}, and the limit is {max}"))
                 );

@@ -14,9 +14,8 @@ use kv_client_core::{Client, Effect, Error, ErrorKind, internals::LOGIN_HINT};
 use kv_jsonl::{Fields, Object};
 use kv_types::{
     AccessBackup, Limit, Permission, Redacted, Resource, RoleReport, Subject, UserBackup,
-    revocation::Revocation,
+    revocation::Revocation, units::counted,
 };
-use kv_units::counted;
 
 use crate::error::BackupError;
 

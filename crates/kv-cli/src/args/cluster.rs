@@ -167,7 +167,7 @@ fn addresses(text: &str) -> Result<Addresses, String> {
 }
 
 fn value_size(text: &str) -> Result<u32, String> {
-    let bytes = u32::try_from(kv_units::size(text.trim_start_matches('+'))?).ok();
+    let bytes = u32::try_from(kv_types::units::size(text.trim_start_matches('+'))?).ok();
     let bytes = bytes.filter(|bytes| (16..=16 << 20).contains(bytes));
     bytes.ok_or_else(|| "must be between 16B and 16MiB".to_owned())
 }

@@ -4,7 +4,7 @@
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
-use kv_units::Warning;
+use kv_types::units::Warning;
 
 use super::{FileFormat, Workload};
 

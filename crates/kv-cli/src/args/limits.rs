@@ -124,7 +124,7 @@ pub(crate) struct Events {
 const UNLIMITED: &str = "unlimited";
 
 fn size(text: &str) -> Result<u64, String> {
-    if text == UNLIMITED { Ok(Limit::UNLIMITED) } else { kv_units::size(text) }
+    if text == UNLIMITED { Ok(Limit::UNLIMITED) } else { kv_types::units::size(text) }
 }
 
 fn count(text: &str) -> Result<u64, String> {

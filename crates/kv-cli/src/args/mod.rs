@@ -32,7 +32,7 @@ use clap::error::ErrorKind as UsageKind;
 use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
-use kv_units::Warning;
+use kv_types::units::Warning;
 
 use crate::time::{When, nonzero_point};
 
@@ -397,7 +397,7 @@ fn parse_with_help_as_value(mut arguments: Vec<OsString>) -> Result<Cli, clap::E
 
 /// Parses a duration that is not zero.
 fn duration(text: &str) -> Result<Duration, String> {
-    let duration = kv_units::duration(text)?;
+    let duration = kv_types::units::duration(text)?;
     match duration {
         Duration::ZERO => Err("must be greater than zero".to_owned()),
         // A longer timeout would overflow the timers.

@@ -9,8 +9,9 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use kv_client_core::{Access, Credentials, all, only};
 use kv_jsonl::Object;
-use kv_types::{AccessReport, KeyRange, Permission, ROOT, Secret, UserReport, show_name};
-use kv_units::Warning;
+use kv_types::{
+    AccessReport, KeyRange, Permission, ROOT, Secret, UserReport, show_name, units::Warning,
+};
 
 use super::protection::{confirm_on_all_nodes, has_open_peer_port, warn_of_open_peer_port};
 use super::{builder, client, connect, reported};

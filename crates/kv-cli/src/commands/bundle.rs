@@ -7,8 +7,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use kv_client_core::Client;
-use kv_types::{NodeReply, Survey, hide_quoted};
-use kv_units::Warning;
+use kv_types::{NodeReply, Survey, hide_quoted, units::Warning};
 use serde_json::{Value, json};
 
 use crate::failure::Failure;

@@ -73,7 +73,7 @@ async fn disconnect(global: &Global, (node, connection): (u64, u64)) -> Result<(
 /// Formats an age in its largest unit.
 fn age_text(seconds: u64) -> String {
     let unit = [86_400, 3_600, 60].into_iter().find(|unit| seconds >= 2 * unit).unwrap_or(1);
-    kv_units::show_duration(Duration::from_secs(seconds / unit * unit))
+    kv_types::units::show_duration(Duration::from_secs(seconds / unit * unit))
 }
 
 fn to_row(

@@ -6,8 +6,7 @@ use std::path::Path;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use kv_jsonl::exported;
-use kv_types::KeyValue;
-use kv_units::counted;
+use kv_types::{KeyValue, units::counted};
 
 use super::apply::Size;
 use super::import::is_skipped;

@@ -7,8 +7,7 @@ use kv_client_core::{
     internals::{LOGIN_HINT, TOKEN},
 };
 use kv_net::tls::{Certificate, Holder};
-use kv_types::{LoginRefusal, show_name};
-use kv_units::Warning;
+use kv_types::{LoginRefusal, show_name, units::Warning};
 
 use super::builder;
 use crate::args::Global;

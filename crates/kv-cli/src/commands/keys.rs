@@ -9,8 +9,7 @@ use kv_client_core::{
     internals::{bytes_text, read_together, value_too_large},
 };
 use kv_jsonl::Object;
-use kv_types::KeyValue;
-use kv_units::counted;
+use kv_types::{KeyValue, units::counted};
 
 use super::{
     builder, bytes, client, connect, consistency,

@@ -5,8 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_client_core::Client;
 use kv_jsonl::Object;
-use kv_types::{Limit, LimitChange, LimitUse, ROOT, Resource, Subject, show_name};
-use kv_units::Warning;
+use kv_types::{Limit, LimitChange, LimitUse, ROOT, Resource, Subject, show_name, units::Warning};
 
 use super::client;
 use crate::args::{Format, Global, LimitSubject, Limits, SetLimits};
@@ -118,7 +117,7 @@ async fn remove(kv: &Client, subject: &Subject, resources: &[Resource]) -> Resul
         narrate(&format!("{subject} has no such limit"));
         return Err(Failure::No);
     }
-    let removed = kv_units::counted(limits.len() as u64, "limit");
+    let removed = kv_types::units::counted(limits.len() as u64, "limit");
     kv.change_limits(LimitChange::Remove(limits)).await.map_err(Failure::Write)?;
     narrate(&format!("removed {removed} of {subject}"));
     Ok(())

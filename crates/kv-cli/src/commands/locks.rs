@@ -9,8 +9,7 @@ use kv_client_core::{
     internals::{Kind, queues},
 };
 use kv_jsonl::Object;
-use kv_types::KeyValue;
-use kv_units::Warning;
+use kv_types::{KeyValue, units::Warning};
 
 use super::client;
 use super::lock::{client_and_time, describe_client, is_own};

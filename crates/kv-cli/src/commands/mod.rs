@@ -44,7 +44,7 @@ mod upgrade;
 mod watch;
 
 use futures::future::OptionFuture;
-use kv_units::Warning;
+use kv_types::units::Warning;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::sync::Arc;

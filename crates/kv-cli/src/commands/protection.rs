@@ -2,7 +2,7 @@
 
 use kv_backup::snapshot::{Head, SavedAccess};
 use kv_client_core::{Client, ClusterStatus, ErrorKind};
-use kv_units::Warning;
+use kv_types::units::Warning;
 
 use super::status::await_catch_up;
 use crate::failure::Failure;

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt};
 
 use futures::future::join_all;
 use kv_client_core::{Client, ClusterStatus, NodeReport, internals::own_summary};
-use kv_units::counted;
+use kv_types::units::counted;
 use serde_json::Value;
 
 /// The lag of each standby that has responded.

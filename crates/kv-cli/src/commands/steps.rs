@@ -9,8 +9,7 @@ use kv_client_core::{
     transaction::{self as txn, Operation},
 };
 use kv_kubernetes::{UnknownFormat, Writer, foreign_directory, is_object};
-use kv_types::{Compare, KeyRange, KeyValue, RESTORE_MARKER};
-use kv_units::counted;
+use kv_types::{Compare, KeyRange, KeyValue, RESTORE_MARKER, units::counted};
 
 use crate::failure::{Failure, failed};
 use crate::output::{escape, narrate};

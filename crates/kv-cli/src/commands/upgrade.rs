@@ -6,7 +6,7 @@ use kv_client_core::{
     internals::{first_release, node_summary},
 };
 use kv_jsonl::Object;
-use kv_units::Warning;
+use kv_types::units::Warning;
 use serde_json::Value;
 
 use super::builder;

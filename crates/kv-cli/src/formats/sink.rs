@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use kv_units::Warning;
+use kv_types::units::Warning;
 use serde::{Deserialize, Serialize};
 
 use crate::args::Reading;

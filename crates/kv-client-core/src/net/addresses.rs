@@ -27,7 +27,7 @@ pub(crate) fn addresses(
 
 /// Returns the address of one endpoint, or `None` if `text` is empty.
 fn address(text: &str, connector: Option<&dyn Connector>) -> Result<Option<String>> {
-    let endpoint = match kv_units::endpoints(text) {
+    let endpoint = match kv_types::units::endpoints(text) {
         Ok(mut endpoints) => endpoints.pop(),
         Err(_) if is_passed_through(text, connector) => return Ok(Some(text.to_owned())),
         Err(message) => return Err(Error::bad_input(message, HINT)),

@@ -222,7 +222,7 @@ impl Record {
     pub(super) fn into_line(self, node: u64) -> String {
         let time = humantime::format_rfc3339_millis(kv_runtime::wall_clock()).to_string();
         let line = Value::Object(self.with("time", time).with("node", node).0).to_string();
-        format!("{}\n", kv_units::sanitize_json(&line))
+        format!("{}\n", kv_types::units::sanitize_json(&line))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
-use kv_units::Warning;
+use kv_types::units::Warning;
 
 use super::{Difference, ids::check_lease};
 use crate::args::{Command, User};

@@ -13,7 +13,7 @@ mod tests;
 
 use std::ffi::OsString;
 
-use kv_units::Warning;
+use kv_types::units::Warning;
 
 use self::differences::Difference;
 use self::line::Line;

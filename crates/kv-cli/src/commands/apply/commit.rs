@@ -1,8 +1,7 @@
 //! Writes a plan in one transaction, unless its keys have changed.
 
 use kv_client_core::{Client, Effect, Error, ErrorKind, transaction as txn};
-use kv_types::{Compare, Relation};
-use kv_units::Warning;
+use kv_types::{Compare, Relation, units::Warning};
 
 use super::plan::{Plan, SPLIT_HINT, Step};
 use crate::failure::Failure;

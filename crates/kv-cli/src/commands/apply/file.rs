@@ -7,7 +7,7 @@ use std::path::Path;
 use bytes::Bytes;
 use kv_client_core::KEY_BYTES_MAX;
 use kv_jsonl::lines::{self, Lines};
-use kv_units::counted;
+use kv_types::units::counted;
 
 use crate::args::{Apply, KeyForm, Layout, Lists, Reading};
 use crate::commands::import::{full_key, is_skipped};

@@ -14,7 +14,7 @@ mod plan;
 use std::sync::Arc;
 
 use kv_jsonl::Object;
-use kv_units::counted;
+use kv_types::units::counted;
 
 pub(super) use self::file::Size;
 use self::plan::Plan;

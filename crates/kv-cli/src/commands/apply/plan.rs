@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use kv_client_core::{Client, Effect, Error, ErrorKind};
-use kv_types::{KeyRange, KeyValue, lock_queue};
-use kv_units::counted;
+use kv_types::{KeyRange, KeyValue, lock_queue, units::counted};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::file::Wanted;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kv_backup::continuous::{self, Destination};
 use kv_jsonl::Object;
-use kv_units::counted;
+use kv_types::units::counted;
 
 use crate::args::{Format, Global};
 use crate::failure::Failure;

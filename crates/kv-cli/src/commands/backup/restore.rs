@@ -8,7 +8,7 @@ use kv_backup::{
     snapshot::Totals,
 };
 use kv_jsonl::{Object, lines::is_standard};
-use kv_units::counted;
+use kv_types::units::counted;
 
 use crate::commands::snapshot::{self, blocking, keep, may_replace, temp_file_beside};
 use crate::failure::Failure;

@@ -6,8 +6,7 @@ use kv_backup::continuous::{Destination, RecordOptions, record, record_once, tim
 use kv_backup::{BackupError, Slot};
 use kv_client_core::Client;
 use kv_jsonl::Object;
-use kv_types::{BackupMode, IncarnationId, IncarnationOrigin};
-use kv_units::Warning;
+use kv_types::{BackupMode, IncarnationId, IncarnationOrigin, units::Warning};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};

@@ -5,8 +5,7 @@ use std::time::{Duration, SystemTime};
 use kv_backup::continuous::{self, Destination, Period, Report, time_text};
 use kv_client_core::internals::{bytes_text, system_time};
 use kv_jsonl::Object;
-use kv_units::Warning;
-use kv_units::{counted, show_duration};
+use kv_types::units::{Warning, counted, show_duration};
 
 use super::utc_text;
 use crate::args::{BackupVerify, Format, Global};

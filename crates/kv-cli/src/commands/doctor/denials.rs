@@ -25,7 +25,7 @@ fn describe(denial: &Denial) -> Finding {
         Lacking::Permission(permission) => permission.to_string(),
         Lacking::Metrics => "read the metrics".to_owned(),
     };
-    let requests = kv_units::counted(denial.count, "request");
+    let requests = kv_types::units::counted(denial.count, "request");
     if denial.user == ANONYMOUS {
         let what = format!("{requests} without credentials were denied, such as one to {action}");
         return Finding::advice(what, "give those clients a user; `kvctl clients` lists them");

@@ -163,7 +163,7 @@ fn examine_events(replies: Vec<(u64, Result<NodeReply, String>)>) -> Option<Find
     incidents.retain(|(event, _)| event.is_incident && is_within(event, RECENT));
     let kinds =
         Vec::from_iter(BTreeSet::from_iter(incidents.iter().map(|(event, _)| event.kind.as_str())));
-    let count = kv_units::counted(incidents.len() as u64, "incident");
+    let count = kv_types::units::counted(incidents.len() as u64, "incident");
     (!incidents.is_empty()).then(|| {
         Finding::advice(
             format!("{count} in the last day ({})", kinds.join(", ")),
@@ -394,7 +394,7 @@ fn examine_backup(status: &ClusterStatus) -> Option<Finding> {
     }
     let age = Duration::from_secs(unix_ms.saturating_sub(backup_unix_ms) / 1000);
     (age > BACKUP_FRESH).then(|| {
-        let what = format!("the last backup is {} old", kv_units::show_duration(age));
+        let what = format!("the last backup is {} old", kv_types::units::show_duration(age));
         Finding::advice(
             what,
             "if that is longer than planned, check `kvctl backup run` or the snapshot schedule",
@@ -412,11 +412,11 @@ fn examine_slot(backup: &BackupStatus, now_ms: u64) -> Option<Finding> {
         Some(Finding::problem(format!("the backup {name} fails: {failure}"), fix))
     } else if *mode == BackupMode::Continuous && lag > BACKUP_LAG_MAX {
         Some(Finding::problem(
-            format!("the backup {name} is {} behind", kv_units::show_duration(lag)),
+            format!("the backup {name} is {} behind", kv_types::units::show_duration(lag)),
             fix,
         ))
     } else {
-        let what = format!("the backup {name} has had {}", kv_units::counted(*gaps, "gap"));
+        let what = format!("the backup {name} has had {}", kv_types::units::counted(*gaps, "gap"));
         (*gaps > 0).then(|| {
             Finding::advice(what, "`kvctl backup verify` lists the periods that it covers")
         })

@@ -8,7 +8,7 @@ use etcd_wire::messages::AlarmAction;
 use futures::FutureExt as _;
 use kv_backup::snapshot::counts;
 use kv_client_core::{Client, Effect, Error, ErrorKind};
-use kv_units::Warning;
+use kv_types::units::Warning;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Child;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -145,7 +145,10 @@ impl<'a> CutOver<'a> {
             .during(compare(&mut source, &self.kv, None))
             .await?
             .map_err(Difference::report)?;
-        narrate(&format!("compared {}: the stores are equal", kv_units::counted(keys, "key")));
+        narrate(&format!(
+            "compared {}: the stores are equal",
+            kv_types::units::counted(keys, "key")
+        ));
         if users.backup().enabled && self.args.etcd_cacert.is_none() {
             Warning::EtcdSource.print("clients without TLS can log in only if the nodes run as `kv-server etcd`, or with auth.allow-plaintext",
             );

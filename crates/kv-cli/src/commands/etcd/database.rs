@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use etcd_wire::{backend::Backend, bolt::Database};
 use kv_client_core::internals::{Copy, FIRST_REVISION, ImportError};
-use kv_types::ChangeLog;
-use kv_units::Warning;
+use kv_types::{ChangeLog, units::Warning};
 
 use crate::failure::Failure;
 use crate::output::{Print as _, narrate};

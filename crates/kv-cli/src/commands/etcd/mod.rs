@@ -28,9 +28,10 @@ use kv_client_core::{
     internals::{Copy, FIRST_REVISION, HOLD_TTL},
 };
 use kv_jsonl::Object;
-use kv_types::LEASE_HOLD;
-use kv_units::Warning;
-use kv_units::counted;
+use kv_types::{
+    LEASE_HOLD,
+    units::{Warning, counted},
+};
 
 use self::compare::{Difference, compare};
 use self::cut_over::{CutOver, Switched, until_signalled};

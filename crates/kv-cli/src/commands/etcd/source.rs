@@ -94,8 +94,9 @@ impl Source {
             args.etcd_cacert.as_deref().map(|ca| TlsConnector::to_etcd(ca, identity.as_ref()));
         let tls = tls.transpose().map_err(unusable)?;
         let invalid = |message| Failure::usage(message, "pass etcd's client URLs to --from-etcd");
-        let endpoints = kv_units::endpoints_with_default_port(&args.from_etcd.join(","), ETCD_PORT)
-            .map_err(invalid)?;
+        let endpoints =
+            kv_types::units::endpoints_with_default_port(&args.from_etcd.join(","), ETCD_PORT)
+                .map_err(invalid)?;
         if endpoints.is_empty() {
             return Err(invalid("no endpoint of etcd given".to_owned()));
         }

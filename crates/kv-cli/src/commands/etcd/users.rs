@@ -3,8 +3,7 @@
 use etcd_wire::auth::Converted;
 use kv_backup::snapshot::SavedAccess;
 use kv_client_core::{Client, Credentials, ErrorKind};
-use kv_types::{AccessBackup, IMPORT_MARKER, RESTORE_USER, show_name};
-use kv_units::Warning;
+use kv_types::{AccessBackup, IMPORT_MARKER, RESTORE_USER, show_name, units::Warning};
 
 use super::database::{self, Verified};
 use super::source::{AuthVersion, Source};

@@ -1,8 +1,7 @@
 //! `log`: the changes to keys, with their time and author.
 
 use kv_client_core::{ErrorKind, Stamp, internals::Point};
-use kv_types::Change;
-use kv_units::Warning;
+use kv_types::{Change, units::Warning};
 
 use super::previous::Previous;
 use super::selection::Selection;

@@ -10,10 +10,11 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_backup::{continuous::Values, lease_ttls};
 use kv_client_core::{Client, ErrorKind, Stamp, transaction as txn};
 use kv_kubernetes::is_being_deleted;
-use kv_types::revert::{self, Verdict};
-use kv_types::{Change, KeyValue};
-use kv_units::Warning;
-use kv_units::counted;
+use kv_types::{
+    Change, KeyValue,
+    revert::{self, Verdict},
+    units::{Warning, counted},
+};
 
 use super::selection::Selection;
 use super::source::{History, READS_MAX, Stamps, read};

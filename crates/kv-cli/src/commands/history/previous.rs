@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_backup::continuous::Values;
-use kv_types::Change;
-use kv_units::Warning;
+use kv_types::{Change, units::Warning};
 
 use super::selection::Selection;
 use super::source::{History, Stamps};

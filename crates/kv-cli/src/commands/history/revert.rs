@@ -2,8 +2,7 @@
 
 use kv_client_core::{Client, Effect, Error, ErrorKind, internals::Point, transaction as txn};
 use kv_jsonl::Object;
-use kv_types::{KeyRange, Relation};
-use kv_units::counted;
+use kv_types::{KeyRange, Relation, units::counted};
 
 use super::kubernetes;
 use super::plan::{Period, Plan, plan};

@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use kv_client_core::ErrorKind;
-use kv_types::{Change, KeyRange};
-use kv_units::counted;
+use kv_types::{Change, KeyRange, units::counted};
 
 use super::source::{History, Stamps};
 use crate::failure::Failure;

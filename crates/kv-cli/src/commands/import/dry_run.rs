@@ -6,7 +6,7 @@ use std::mem;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_jsonl::Object;
-use kv_units::counted;
+use kv_types::units::counted;
 use tokio::sync::mpsc;
 
 use super::deferred::{Checked, Deferred};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_client_core::Client;
-use kv_units::counted;
+use kv_types::units::counted;
 use tokio::runtime::Handle;
 
 use crate::commands::lists::{SMALL_SURPLUS_KEYS, parts_of};

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use kv_backup::snapshot::{Input, Reader, Totals, Verified, read_all};
 use kv_backup::{Keys, continuous::Restores};
 use kv_jsonl::Object;
-use kv_units::counted;
+use kv_types::units::counted;
 
 pub(super) use self::restore_access::{AccessRestore, warn_if_exposed};
 pub(super) use self::restore_guard::{Guard, refuse_to_strand_user};

@@ -32,9 +32,9 @@ use kv_types::{
     reported_settings::FIRST_LEVEL,
     revision_clock::{SKEW_MAX_MS, first_revision},
     ttl::TTL_MS_MAX,
+    units::Warning,
     unix_ms,
 };
-use kv_units::Warning;
 use tokio::task::JoinSet;
 
 use super::{

@@ -7,8 +7,7 @@ use kv_client_core::{
     Client, Effect, Error, ErrorKind,
     internals::{LOGIN_HINT, mismatch},
 };
-use kv_types::{AccessBackup, AccessChange, Response, RestoreMode, WriteOperation};
-use kv_units::Warning;
+use kv_types::{AccessBackup, AccessChange, Response, RestoreMode, WriteOperation, units::Warning};
 
 use crate::args::Global;
 use crate::commands::protection::{has_open_peer_port, is_open, warn_of_open_peer_port};

@@ -1,9 +1,10 @@
 //! Restores the limits on prefixes and users. They follow the keys, because a prefix may have held more than its limit permits.
 
 use kv_client_core::{Client, Error, ErrorKind};
-use kv_types::{Limit, LimitChange};
-use kv_units::Warning;
-use kv_units::counted;
+use kv_types::{
+    Limit, LimitChange,
+    units::{Warning, counted},
+};
 
 use crate::output::{Print as _, narrate};
 

@@ -14,8 +14,7 @@ use kv_backup::snapshot::{Batch, Batches, Head, Input, Reader, Totals};
 use kv_client_core::{Client, ErrorKind, only, transaction::key};
 use kv_jsonl::Object;
 use kv_kubernetes::{Writer, is_object};
-use kv_types::{KeyRange, KeyValue};
-use kv_units::counted;
+use kv_types::{KeyRange, KeyValue, units::counted};
 
 use super::restore::unchanged;
 use super::{Done, restore_access::refuse_if_exposed, warn_if_exposed};

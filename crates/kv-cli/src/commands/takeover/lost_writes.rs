@@ -12,8 +12,9 @@ use kv_client_core::{
     internals::{Takeovers as _, witnesses},
 };
 use kv_jsonl::{Object, exported};
-use kv_types::{AccessBackup, Change, IncarnationOrigin, Limit, takeover::MemberReport};
-use kv_units::counted;
+use kv_types::{
+    AccessBackup, Change, IncarnationOrigin, Limit, takeover::MemberReport, units::counted,
+};
 
 use super::{find_superseded, patient};
 use crate::args::{Format, FromBackup, Global};

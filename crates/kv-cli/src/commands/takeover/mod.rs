@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use kv_client_core::{Client, Members, internals::Takeovers as _};
-use kv_types::takeover::{DataReport, Leases, MemberReport, TakeoverPlan};
-use kv_units::Warning;
+use kv_types::{
+    takeover::{DataReport, Leases, MemberReport, TakeoverPlan},
+    units::Warning,
+};
 
 pub(super) use self::{lost_writes::lost_writes, rejoin::rejoin};
 use super::builder;

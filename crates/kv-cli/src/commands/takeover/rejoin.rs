@@ -6,8 +6,7 @@ use kv_client_core::{
     Client, ClusterStatus,
     internals::{Takeovers as _, witnesses},
 };
-use kv_types::{Role, takeover::MemberReport};
-use kv_units::show_duration;
+use kv_types::{Role, takeover::MemberReport, units::show_duration};
 
 use super::lost_writes::{compare_access, doubt_about};
 use super::{find_superseded, label, patient};

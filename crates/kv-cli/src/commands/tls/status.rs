@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use kv_client_core::{ErrorKind, NodeReport};
 use kv_jsonl::Object;
-use kv_types::revocation::Revocation;
-use kv_types::{CertifiedClient, from_unix_ms, show_name};
+use kv_types::{CertifiedClient, from_unix_ms, revocation::Revocation, show_name};
 
 use crate::args::{Format, Global};
 use crate::commands::{builder, overview::NEEDS_OPERATE};
@@ -72,7 +71,7 @@ pub(super) fn last_seen(client: &CertifiedClient) -> String {
         0 => "connected".to_owned(),
         idle_ms => {
             let idle = Duration::from_secs(idle_ms.div_ceil(1_000));
-            format!("left {} ago", kv_units::show_duration(idle))
+            format!("left {} ago", kv_types::units::show_duration(idle))
         }
     }
 }

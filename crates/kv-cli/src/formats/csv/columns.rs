@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use kv_units::Warning;
+use kv_types::units::Warning;
 
 use super::rows::Row;
 use crate::args::CsvOptions;

@@ -6,7 +6,7 @@
 mod columns;
 mod rows;
 
-use kv_units::Warning;
+use kv_types::units::Warning;
 
 use self::columns::Columns;
 use self::rows::{Row, Rows};

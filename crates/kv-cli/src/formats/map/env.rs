@@ -3,7 +3,7 @@
 //! The format has no specification, and its usual parsers substitute variables from the environment, which cuts a password
 //! at its `$`. This one substitutes nothing, and rejects the quoting on which the others disagree.
 
-use kv_units::Warning;
+use kv_types::units::Warning;
 
 use super::keys::{Keys, Value};
 use crate::formats::sink::{Invalid, Place, Stop, excerpt};

@@ -5,7 +5,7 @@ use std::mem;
 
 use bytes::Bytes;
 use kv_client_core::KEY_BYTES_MAX;
-use kv_units::Warning;
+use kv_types::units::Warning;
 use serde::de::IgnoredAny;
 use xxhash_rust::xxh3::xxh3_128;
 

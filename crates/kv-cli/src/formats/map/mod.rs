@@ -15,7 +15,7 @@ use std::io::Read as _;
 
 pub(super) use self::env::is_assignment;
 pub(crate) use self::keys::EMPTY_MAP_FIX;
-use kv_units::Warning;
+use kv_types::units::Warning;
 
 use self::keys::{Keys, Pass};
 use super::census::refuse_repeats;
@@ -73,7 +73,8 @@ fn whole(input: Input, format: &str, bytes_max: u64) -> Result<Vec<u8>, Stop> {
     let mut bytes = Vec::new();
     input.into_reader().take(bytes_max + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > bytes_max {
-        let reason = format!("a {format} file may have at most {}", kv_units::show_size(bytes_max));
+        let reason =
+            format!("a {format} file may have at most {}", kv_types::units::show_size(bytes_max));
         return Err(Stop::file(reason, "split it, or convert it to JSON"));
     }
     Ok(bytes)

@@ -98,7 +98,7 @@ impl<'a> Yaml<'a> {
         if self.total.items <= ITEMS_MAX && self.total.bytes <= BYTES_MAX {
             return Ok(());
         }
-        let limit = kv_units::show_size(BYTES_MAX as u64);
+        let limit = kv_types::units::show_size(BYTES_MAX as u64);
         let reason = format!(
             "with its aliases expanded, the file exceeds a million nested values or {limit}"
         );

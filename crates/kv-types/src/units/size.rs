@@ -2,7 +2,7 @@
 //!
 //! As in Kubernetes, a prefix with an `i` is a power of 1024, and one without is a power of 1000.
 
-use crate::number::Quantity;
+use crate::units::number::Quantity;
 
 /// Parses a size: a number with an optional unit, such as `4096`, `512M`, `20Gi` or `1.5GiB`. The result is rounded down to
 /// whole bytes.

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use crate::number::Quantity;
+use crate::units::number::Quantity;
 
 const SECOND: u64 = 1_000_000_000;
 const HOUR: u64 = 3_600 * SECOND;
@@ -96,7 +96,7 @@ pub fn show_duration(duration: Duration) -> String {
     let parts = CLOCK_UNITS.iter().filter_map(|(nanos, names)| {
         let count = rest / u128::from(*nanos);
         rest %= u128::from(*nanos);
-        (count > 0).then(|| format!("{count}{}", names[0]))
+        names.first().filter(|_| count > 0).map(|name| format!("{count}{name}"))
     });
     parts.collect()
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use crate::{duration, endpoints, show_duration, show_size, size};
+use crate::units::{duration, endpoints, show_duration, show_size, size};
 
 /// Sequences of numbers with every unit of `humantime` except `M`.
 const HUMANTIME: &str = "([0-9]{1,6}(\\.[0-9]{1,3})? ?(nanos|nsec|ns|usec|us|µs|millis|msec|ms|seconds?|secs?|s|\

@@ -3,17 +3,15 @@
 //! ```
 //! use std::time::Duration;
 //!
-//! assert_eq!(kv_units::duration("1h30m")?, Duration::from_secs(5400));
-//! assert_eq!(kv_units::size("1.5GiB")?, 3 << 29);
-//! assert_eq!(kv_units::endpoints("http://kv-0/,")?[0].address, "kv-0:3331");
+//! assert_eq!(kv_types::units::duration("1h30m")?, Duration::from_secs(5400));
+//! assert_eq!(kv_types::units::size("1.5GiB")?, 3 << 29);
+//! assert_eq!(kv_types::units::endpoints("http://kv-0/,")?[0].address, "kv-0:3331");
 //! # Ok::<(), String>(())
 //! ```
 //!
 //! It also escapes the control characters in text that is printed or logged, and lists the warnings that the programs may print.
 //!
 //! Ambiguous input is rejected. An error is a message for the user that quotes the input and shows a valid form.
-//!
-//! This crate is internal, and its API may change in any release.
 
 mod controls;
 mod count;
