@@ -4,6 +4,10 @@
 //! [`ServerConfig`], or returns every error. Nothing here reads the process's environment or the clock.
 
 pub(crate) use kv_config::operations::LiveOperations;
+pub use kv_config::settings::{
+    ConfigError, DEFAULT_LOG_FILTER, Given, LogConfig, LogFormat, Missing, Origin, Resolved,
+    cluster, file, from_variables, resolve, resolve_all, setting, units, variables,
+};
 pub use kv_config::{
     listen::{ListenAddress, ListenConfig, ListenSocket, Scheme},
     members::{AfterRemoval, ClusterState, MembersConfig},
@@ -12,8 +16,4 @@ pub use kv_config::{
     tls::PeerVerify,
 };
 pub use kv_replica::{ChosenHistory, HistoryConfig, StorageSettings};
-pub use kv_settings::{
-    ConfigError, DEFAULT_LOG_FILTER, Given, LogConfig, LogFormat, Missing, Origin, Resolved,
-    cluster, file, from_variables, resolve, resolve_all, setting, units, variables,
-};
 pub use kv_state::limits::Limits;

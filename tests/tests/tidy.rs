@@ -26,7 +26,7 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 34] = [
+const ARROWS: [(&str, &[&str]); 33] = [
     ("raft-core", &[]),
     ("crates/lsm-table", &[]),
     ("lsm-store", &["lsm-table"]),
@@ -64,10 +64,6 @@ const ARROWS: [(&str, &[&str]); 34] = [
     (
         "crates/kv-config",
         &["kv-net", "kv-replica", "kv-state", "kv-types", "raft-core", "raft-rpc"],
-    ),
-    (
-        "crates/kv-settings",
-        &["kv-config", "kv-net", "kv-replica", "kv-state", "kv-types", "raft-core"],
     ),
     (
         "crates/kv-telemetry",
@@ -133,7 +129,6 @@ const ARROWS: [(&str, &[&str]); 34] = [
             "kv-replica",
             "kv-runtime",
             "kv-service",
-            "kv-settings",
             "kv-state",
             "kv-types",
             "kv-yaml",
@@ -154,7 +149,6 @@ const ARROWS: [(&str, &[&str]); 34] = [
             "kv-replica",
             "kv-runtime",
             "kv-service",
-            "kv-settings",
             "kv-state",
             "kv-telemetry",
             "kv-types",

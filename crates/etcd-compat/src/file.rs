@@ -8,7 +8,7 @@ use super::{
     flags::Flags,
     table::{Flag, Kind},
 };
-use kv_settings::{ConfigError, Origin};
+use kv_config::settings::{ConfigError, Origin};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, ffi::OsString};
 
 use super::table::{FLAGS, Flag, Kind};
-use kv_settings::{ConfigError, Origin, setting::nearest};
+use kv_config::settings::{ConfigError, Origin, setting::nearest};
 
 /// The value of a flag, and its source.
 #[derive(Clone, Debug)]

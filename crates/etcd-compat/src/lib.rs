@@ -24,7 +24,7 @@ mod translation;
 
 use std::{ffi::OsString, fs, io::Write, path::Path};
 
-use kv_settings::{
+use kv_config::settings::{
     ConfigError, Missing,
     configure::{Configured, configure},
     variables,

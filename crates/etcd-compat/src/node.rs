@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use kv_settings::{Given, HEADER_TARGET};
+use kv_config::settings::{Given, HEADER_TARGET};
 use kv_state::limits::{OPERATIONS_MAX, VALUE_BYTES_MAX};
 
 use super::translation::Translation;
-use kv_settings::units::show_duration;
+use kv_config::settings::units::show_duration;
 
 /// etcd's quota if none is given.
 const QUOTA_BYTES: i64 = 2 << 30;

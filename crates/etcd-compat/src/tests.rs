@@ -6,7 +6,7 @@ use super::{
     table::{FLAGS, Kind, Treatment},
     *,
 };
-use kv_settings::{ListenAddress, OperationsConfig, ServerConfig};
+use kv_config::settings::{ListenAddress, OperationsConfig, ServerConfig};
 
 fn try_plan(arguments: &str, variables: &[(&str, &str)]) -> Result<Plan, String> {
     let arguments = arguments.split_whitespace().map(OsString::from);

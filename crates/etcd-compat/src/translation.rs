@@ -6,7 +6,7 @@ use super::{
     flags::{Flags, Value},
     table::{Flag, Treatment},
 };
-use kv_settings::{ConfigError, Given, Origin, setting};
+use kv_config::settings::{ConfigError, Given, Origin, setting};
 
 /// A translation in progress. Reading a flag marks it as translated.
 #[derive(Debug)]

@@ -10,6 +10,7 @@ pub mod operations;
 mod platform;
 pub mod policies;
 pub mod server;
+pub mod settings;
 pub mod sizing;
 pub mod tls;
 

@@ -8,11 +8,13 @@ use std::{
 
 use arc_swap::ArcSwap;
 use clap::ArgMatches;
-use kv_config::listen::ListenAddress;
+use kv_config::{
+    listen::ListenAddress,
+    settings::configure::{Configured, configure},
+};
 use kv_net::tls::is_loopback;
 use kv_node::cluster::tls::NodeTls;
 use kv_replica::refuse_etcd_directory;
-use kv_settings::configure::{Configured, configure};
 use kv_types::units::Warning;
 use lsm_store::vfs::RealVfs;
 

@@ -10,7 +10,7 @@ use std::{
 use super::output;
 use crate::config::{LogConfig, LogFormat};
 
-pub(super) use kv_settings::configure::log_filter as filter;
+pub(super) use kv_config::settings::configure::log_filter as filter;
 
 /// A callback that replaces the log filter.
 pub(super) type ChangeFilter = Box<dyn Fn(&str) -> Result<(), String> + Send>;

@@ -3,7 +3,7 @@
 
 use std::{env, path::PathBuf};
 
-use kv_settings::{
+use kv_config::settings::{
     configure::{Configured, configure},
     needing_restart,
 };

@@ -15,9 +15,9 @@ use std::{
 };
 
 use clap::ArgMatches;
+use kv_config::settings::configure::{Configured, configure};
 use kv_node::discovery::EtcdSource;
 use kv_replica::{Halted, OpenError, Progress, ReplicaFailure, fd_budget};
-use kv_settings::configure::{Configured, configure};
 use parking_lot::Mutex;
 use tokio::{runtime, sync::oneshot};
 

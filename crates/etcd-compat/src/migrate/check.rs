@@ -23,10 +23,12 @@ use etcd_wire::{
     messages::Member,
 };
 use futures::future::join_all;
-use kv_config::listen::{ListenConfig, ListenSocket};
+use kv_config::{
+    listen::{ListenConfig, ListenSocket},
+    settings::{OperationsConfig, ServerConfig},
+};
 use kv_node::cluster::tls::NodeTls;
 use kv_replica::{Assignment, Progress, StorageConfig, check_name, main_address};
-use kv_settings::{OperationsConfig, ServerConfig};
 use kv_state::identity::IDENTITY_FILE;
 use kv_types::{
     ChangeLog as _,

@@ -24,7 +24,7 @@ use kv_net::{
 use kv_types::units::Endpoint;
 use tokio::{net::lookup_host, time::timeout};
 
-use kv_settings::TlsConfig;
+use kv_config::settings::TlsConfig;
 
 use super::usage::Load;
 

@@ -25,12 +25,14 @@ use std::{
 use etcd_wire::member::{DATABASE_PATH, Member, MemberDirectory};
 use futures::future::BoxFuture;
 use kv_client_core::Client;
-use kv_config::members::{ClusterState, MembersConfig};
+use kv_config::{
+    members::{ClusterState, MembersConfig},
+    settings::{OperationsConfig, ServerConfig},
+};
 use kv_net::Connector;
 use kv_node::discovery::{EtcdDatabase, EtcdOrigin, EtcdSource};
 use kv_replica::{IMPORTED_FILE, IMPORTING_FILE, NODE_DATA, finish_recovery_in_place};
 use kv_service::Service;
-use kv_settings::{OperationsConfig, ServerConfig};
 use kv_state::identity::IDENTITY_FILE;
 use kv_types::{EtcdImport, ImportStage};
 use lsm_store::vfs::RealVfs;

@@ -22,7 +22,7 @@ use lsm_store::{
 };
 
 use super::record::{Record, Stamp};
-use kv_settings::ServerConfig;
+use kv_config::settings::ServerConfig;
 
 const LOG_TARGET: &str = "kv_server::cli::etcd::restore::source";
 

@@ -17,10 +17,9 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
-use kv_config::operations::OperationsConfig;
+use kv_config::{operations::OperationsConfig, settings::HEADER_TARGET};
 use kv_net::{IncomingBody, Io, Turns, WakeFlag, gather, when_woken};
 use kv_service::MemoryBudget;
-use kv_settings::HEADER_TARGET;
 use tokio::time::sleep;
 
 use crate::server::net::{

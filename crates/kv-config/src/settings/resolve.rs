@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_config::sizing::Sizing;
+use crate::sizing::Sizing;
 use raft_core::NodeId;
 
 use super::{

@@ -21,8 +21,6 @@
 //! 1. Each setting's flag, variable and key are defined only in [`setting::SETTINGS`].
 //! 2. Reading a configuration never stops at the first error.
 //! 3. Nothing here reads the process's environment or the clock; the binary passes them in.
-//!
-//! This crate is internal: only the items that `kv-server` re-exports are stable.
 
 pub mod cluster;
 #[cfg(feature = "program")]
@@ -38,14 +36,14 @@ mod tls;
 pub mod units;
 pub mod variables;
 
-pub use given::{ConfigError, Given, Origin};
-pub use kv_config::{
+pub use crate::{
     listen::{ListenAddress, ListenConfig, ListenSocket, Scheme},
     members::{AfterRemoval, ClusterState, MembersConfig},
     operations::{OperationsConfig, TlsConfig},
     server::{RaftSettings, ServerConfig},
     tls::PeerVerify,
 };
+pub use given::{ConfigError, Given, Origin};
 pub use kv_replica::{HistoryConfig, StorageSettings};
 pub use log::{DEFAULT_LOG_FILTER, HEADER_TARGET, LogConfig, LogFormat};
 pub use resolve::needing_restart;

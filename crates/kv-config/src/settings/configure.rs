@@ -4,7 +4,7 @@ use std::{fs, io, path::Path};
 
 use tracing_subscriber::EnvFilter;
 
-use crate::{
+use crate::settings::{
     ConfigError, Given, LogConfig, MembersConfig, Missing, OperationsConfig, Resolved,
     variables::{UnknownVariable, Variables},
 };
@@ -40,7 +40,11 @@ pub fn configure(
     given.extend(variables.given);
     errors.extend(variables.errors);
     given.extend(flags);
-    match crate::resolve::resolve_for(kv_config::sizing::Sizing::detect(), given.clone(), missing) {
+    match crate::settings::resolve::resolve_for(
+        crate::sizing::Sizing::detect(),
+        given.clone(),
+        missing,
+    ) {
         Ok((resolved, mut operations)) => {
             name_after_host(
                 &mut operations.members,
@@ -69,7 +73,7 @@ fn name_after_host(members: &mut MembersConfig, host: &str) {
 fn read_file(path: &Path) -> (Vec<Given>, Vec<ConfigError>) {
     match fs::read_to_string(path) {
         Ok(text) => {
-            let file = crate::file::parse(path, &text);
+            let file = crate::settings::file::parse(path, &text);
             (file.given, file.errors)
         }
         Err(error) => {

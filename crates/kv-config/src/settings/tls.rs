@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kv_config::tls::PeerVerify;
+use crate::tls::PeerVerify;
 use kv_net::Port;
 
 use super::{ListenAddress, Scheme, TlsConfig, setting::Draft};

@@ -8,7 +8,7 @@ mod table;
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use kv_config::sizing::Sizing;
+use crate::sizing::Sizing;
 use kv_state::limits::Limits;
 use raft_core::{NodeId, NodeInfo};
 
@@ -37,9 +37,9 @@ pub(super) struct Draft {
 
 impl Default for Draft {
     fn default() -> Self {
-        let mut operations = OperationsConfig::default();
         // Only the binary enables the socket by default; an embedded node shares a process with its owner.
-        operations.admin_socket = Some(PathBuf::from("admin.sock"));
+        let admin_socket = Some(PathBuf::from("admin.sock"));
+        let operations = OperationsConfig { admin_socket, ..OperationsConfig::default() };
         Self {
             node_id: None,
             data_dir: None,

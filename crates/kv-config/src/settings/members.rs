@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_config::members::MembersConfig;
+use crate::members::MembersConfig;
 use kv_replica::{MEMBERS_MAX, check_name, main_address, url_address};
 use kv_state::level::Level;
 

@@ -2,7 +2,7 @@
 
 use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 
-use kv_config::sizing::Sizing;
+use crate::sizing::Sizing;
 use kv_state::{
     OPERATIONS_MAX,
     level::Level,
@@ -10,7 +10,7 @@ use kv_state::{
 };
 
 use super::Setting;
-use crate::{
+use crate::settings::{
     ListenAddress, LogFormat, cluster, members, tls,
     units::{parse_duration, parse_size, show_duration, show_size},
 };
