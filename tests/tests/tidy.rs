@@ -26,7 +26,7 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 33] = [
+const ARROWS: [(&str, &[&str]); 30] = [
     ("raft-core", &[]),
     ("crates/lsm-table", &[]),
     ("lsm-store", &["lsm-table"]),
@@ -37,23 +37,17 @@ const ARROWS: [(&str, &[&str]); 33] = [
     ("crates/etcd-wire", &["kv-net", "kv-runtime", "kv-types"]),
     ("raft-rpc", &["kv-net", "kv-runtime", "kv-types", "raft-core"]),
     ("crates/kv-client-core", &["kv-net", "kv-runtime", "kv-types", "raft-core", "raft-rpc"]),
-    ("crates/kv-jsonl", &["kv-types"]),
-    ("crates/kv-kubernetes", &[]),
-    ("crates/kv-yaml", &[]),
-    ("crates/kv-diff", &["kv-kubernetes", "kv-types"]),
-    ("crates/kv-backup", &["kv-client-core", "kv-jsonl", "kv-types"]),
+    ("crates/kv-formats", &["kv-types"]),
+    ("crates/kv-backup", &["kv-client-core", "kv-formats", "kv-types"]),
     (
         "crates/kv-cli",
         &[
             "etcd-wire",
             "kv-backup",
             "kv-client-core",
-            "kv-diff",
-            "kv-jsonl",
-            "kv-kubernetes",
+            "kv-formats",
             "kv-net",
             "kv-types",
-            "kv-yaml",
             "raft-core",
             "raft-rpc",
         ],
@@ -106,17 +100,7 @@ const ARROWS: [(&str, &[&str]); 33] = [
     ),
     (
         "crates/kv-console",
-        &[
-            "kv-diff",
-            "kv-kubernetes",
-            "kv-net",
-            "kv-runtime",
-            "kv-service",
-            "kv-state",
-            "kv-types",
-            "kv-yaml",
-            "raft-core",
-        ],
+        &["kv-formats", "kv-net", "kv-runtime", "kv-service", "kv-state", "kv-types", "raft-core"],
     ),
     (
         "crates/etcd-compat",
@@ -124,6 +108,7 @@ const ARROWS: [(&str, &[&str]); 33] = [
             "etcd-wire",
             "kv-client-core",
             "kv-config",
+            "kv-formats",
             "kv-net",
             "kv-node",
             "kv-replica",
@@ -131,7 +116,6 @@ const ARROWS: [(&str, &[&str]); 33] = [
             "kv-service",
             "kv-state",
             "kv-types",
-            "kv-yaml",
             "lsm-store",
             "raft-core",
         ],

@@ -31,7 +31,7 @@ pub(super) fn read_text(path: &Path) -> Result<String, ConfigError> {
 }
 
 pub(super) fn parse(path: &Path, text: &str) -> Result<Flags, ConfigError> {
-    let text = kv_yaml::indent_closing_brackets(text.trim_start_matches('\u{feff}'));
+    let text = kv_formats::yaml::indent_closing_brackets(text.trim_start_matches('\u{feff}'));
     let parser = Parser::new_from_str(&text);
     let mut reader = Reader { path, parser, line: 1, flags: Flags::default() };
     loop {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::io::{self, BufWriter, Write};
 use std::iter;
 
-use kv_jsonl::lines::{Found, Lines};
+use kv_formats::jsonl::lines::{Found, Lines};
 
 use crate::error::BackupError;
 use crate::snapshot::Input;

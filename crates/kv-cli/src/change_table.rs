@@ -4,7 +4,7 @@
 
 use std::iter::zip;
 
-use kv_diff::{Row, checksum, escape};
+use kv_formats::diff::{Row, checksum, escape};
 use kv_types::units::counted;
 use unicode_width::{UnicodeWidthChar as _, UnicodeWidthStr as _};
 

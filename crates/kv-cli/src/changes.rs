@@ -2,7 +2,7 @@
 
 use std::io;
 
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::KeyValue;
 
 use crate::args::{Format, Global, ShowValues};

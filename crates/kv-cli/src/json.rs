@@ -1,7 +1,7 @@
 //! The JSON forms of a cursor and of a point in the history.
 
 use kv_client_core::Cursor;
-use kv_jsonl::{Fields, Object};
+use kv_formats::jsonl::{Fields, Object};
 use serde_json::Value;
 
 use crate::time::{self, When};

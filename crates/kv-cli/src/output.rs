@@ -312,7 +312,7 @@ pub(crate) fn cell(bytes: &[u8]) -> String {
 
 /// Like [`cell`], for a key: spaces at its ends are escaped too, since the table's padding would hide them.
 pub(crate) fn key_cell(key: &[u8]) -> String {
-    truncate(kv_diff::escape(key), key.len())
+    truncate(kv_formats::diff::escape(key), key.len())
 }
 
 fn truncate(escaped: String, bytes: usize) -> String {

@@ -2,8 +2,10 @@
 
 use std::io::{self, IsTerminal as _};
 
-use kv_diff::Row;
-use kv_kubernetes::{Object, Secrets};
+use kv_formats::{
+    diff::Row,
+    kubernetes::{Object, Secrets},
+};
 use kv_types::KeyValue;
 
 use crate::args::{Format, Global, ShowValues};
@@ -52,15 +54,15 @@ impl View {
     }
 
     /// Returns a key in JSON. A masked Secret has `"masked":true` in place of its value.
-    pub(crate) fn item(self, found: &KeyValue) -> kv_jsonl::Object {
+    pub(crate) fn item(self, found: &KeyValue) -> kv_formats::jsonl::Object {
         let is_masked = self.masks(&found.value);
-        let item = kv_jsonl::item(found, is_masked || self == Self::Hidden);
+        let item = kv_formats::jsonl::item(found, is_masked || self == Self::Hidden);
         if is_masked { item.with("masked", true) } else { item }
     }
 
     /// Returns whether a value is a Secret that may not be printed as it is stored.
     pub(crate) fn masks(self, value: &[u8]) -> bool {
-        self == Self::Person(Secrets::Masked) && kv_diff::is_secret(value)
+        self == Self::Person(Secrets::Masked) && kv_formats::diff::is_secret(value)
     }
 
     pub(crate) fn show(self, value: &[u8]) -> Shown<'_> {
@@ -124,7 +126,7 @@ impl<'a> Shown<'a> {
             Self::Nothing => None,
         });
         match values {
-            [old @ Some(_), new @ Some(_)] => kv_diff::compare(old, new, secrets),
+            [old @ Some(_), new @ Some(_)] => kv_formats::diff::compare(old, new, secrets),
             _ => Vec::new(),
         }
     }

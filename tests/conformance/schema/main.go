@@ -1,4 +1,4 @@
-// Command schema prints the field names of Kubernetes' objects, in the format of crates/kv-kubernetes/src/schema.rs.
+// Command schema prints the field names of Kubernetes' objects, in the format of crates/kv-formats/src/kubernetes/schema.rs.
 //
 // It reads the protobuf definitions of the release that the module in the given directory requires.
 package main

@@ -33,7 +33,7 @@ impl Container {
 
     fn parse(yaml: &str) -> Result<Self, String> {
         let documents =
-            load(&kv_yaml::indent_closing_brackets(yaml.trim_start_matches('\u{feff}')))?;
+            load(&kv_formats::yaml::indent_closing_brackets(yaml.trim_start_matches('\u{feff}')))?;
         let (pod, container, words) = documents
             .iter()
             .flat_map(|it| {

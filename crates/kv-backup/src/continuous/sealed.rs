@@ -14,7 +14,7 @@
 use std::io::{self, Cursor, Write as _};
 
 use bytes::Bytes;
-use kv_jsonl::lines::{Found, Lines};
+use kv_formats::jsonl::lines::{Found, Lines};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -111,7 +111,7 @@ impl Unsealed {
         let lines = lines.map_err(|error| damaged(&name, &error.to_string()))?;
         let mut this = Self { name, checksum, content, lines, buffer: Vec::new() };
         let first = this.next(|line| {
-            kv_jsonl::check_size(line)?;
+            kv_formats::jsonl::check_size(line)?;
             serde_json::from_slice::<FirstLine<serde_json::Value>>(line)
                 .map_err(|it| it.to_string())
         })?;

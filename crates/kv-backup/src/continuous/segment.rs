@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
-use kv_jsonl::{Fields, Object, item};
+use kv_formats::jsonl::{Fields, Object, item};
 use kv_types::{IncarnationId, KeyValue};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};

@@ -5,7 +5,7 @@ use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read, Seek as _};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
-use kv_jsonl::lines::{self, is_standard};
+use kv_formats::jsonl::lines::{self, is_standard};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::{error::BackupError, files::blocking, keys::Keys};

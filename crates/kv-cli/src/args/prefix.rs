@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStringExt as _;
 
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use kv_diff::escape;
+use kv_formats::diff::escape;
 use kv_types::KeyRange;
 
 const UNSET: &str = "if it comes from a variable, check that it is set";

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::{ClientReport, ManageRequest, ManageResponse, NodeReply, Survey};
 
 use super::{client, du::size_text, survey};

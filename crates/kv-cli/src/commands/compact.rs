@@ -1,7 +1,7 @@
 //! `compact`: discards history.
 
 use kv_client_core::{Client, Conditional, Error, ErrorKind};
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 
 use super::{client, revision_at};
 use crate::args::{Format, Global};

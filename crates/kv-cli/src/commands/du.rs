@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use kv_backup::{Spill, SpillMap};
 use kv_client_core::Client;
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::{Consistency, QuotaUse, Sizes, SpaceRequest, SpaceSum};
 
 use super::{client, consistency};

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::{Event, Survey, from_unix_ms, merge_events, unix_ms};
 
 use super::survey;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use kv_jsonl::exported;
+use kv_formats::jsonl::exported;
 use kv_types::{KeyValue, units::counted};
 
 use super::apply::Size;

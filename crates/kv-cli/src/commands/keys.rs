@@ -8,7 +8,7 @@ use kv_client_core::{
     Client, Conditional, Deleted, Error, ErrorKind, VALUE_BYTES_MAX, Written,
     internals::{bytes_text, read_together, value_too_large},
 };
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::{KeyValue, units::counted};
 
 use super::{

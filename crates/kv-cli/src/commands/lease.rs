@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::LeaseStatus;
 
 use super::client;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_client_core::Client;
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::{Limit, LimitChange, LimitUse, ROOT, Resource, Subject, show_name, units::Warning};
 
 use super::client;

@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use kv_client_core::{LockGuard, ignores_hangup};
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::KeyValue;
 use rustix::process::Signal;
 use serde_json::Value;

@@ -8,7 +8,7 @@ use kv_client_core::{
     Client, ErrorKind,
     internals::{Kind, queues},
 };
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::{KeyValue, units::Warning};
 
 use super::client;
@@ -114,7 +114,7 @@ async fn break_lock(
 ) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let name = super::bytes(name);
-    let shown = kv_diff::escape(&name);
+    let shown = kv_formats::diff::escape(&name);
     let first = async |kind| {
         let queues = queues(kv, kind).await.map_err(Failure::Read)?;
         let line = queues.into_iter().find(|(lock, _line)| *lock == name);

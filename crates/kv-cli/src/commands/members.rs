@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
 use kv_client_core::{Client, Effect, Error, ErrorKind, NewMember, join_command};
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_net::tls::{host_of, is_loopback};
 use kv_types::{
     MemberStatus,

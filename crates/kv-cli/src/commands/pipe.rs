@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use kv_client_core::{Client, Conditional, Consistency, Error};
-use kv_jsonl::{Fields, Object, item};
+use kv_formats::jsonl::{Fields, Object, item};
 use kv_types::{KeyRange, units::sanitize_json};
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};

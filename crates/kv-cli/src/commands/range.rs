@@ -1,7 +1,7 @@
 //! `range`: lists keys and values in key order, or counts them.
 
 use futures::StreamExt as _;
-use kv_jsonl::{Object, item};
+use kv_formats::jsonl::{Object, item};
 use kv_types::KeyValue;
 
 use super::{bounds_range, client, consistency, revision_at};

@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use kv_client_core::{Client, ClusterStatus};
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::health::Restart;
 use tokio::time::sleep;
 

@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use kv_client_core::{ClusterStatus, NodeReport, internals::Contact};
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::{
     NodeStatus, Role, StorageState,
     health::{CATCH_UP_TIME, Health, is_redacted},

@@ -8,7 +8,7 @@ use kv_client_core::{
     Client, Error, ErrorKind,
     transaction::{self as txn, Operation},
 };
-use kv_kubernetes::{UnknownFormat, Writer, foreign_directory, is_object};
+use kv_formats::kubernetes::{UnknownFormat, Writer, foreign_directory, is_object};
 use kv_types::{Compare, KeyRange, KeyValue, RESTORE_MARKER, units::counted};
 
 use crate::failure::{Failure, failed};

@@ -80,7 +80,7 @@ fn user_rows<'a>(loads: impl Iterator<Item = &'a Load>) -> Vec<Vec<String>> {
 }
 
 fn prefix_rows<'a>(loads: impl Iterator<Item = &'a Load>) -> Vec<Vec<String>> {
-    load_rows(loads.flat_map(|it| &it.prefixes), |name| kv_diff::escape(name.as_bytes()))
+    load_rows(loads.flat_map(|it| &it.prefixes), |name| kv_formats::diff::escape(name.as_bytes()))
 }
 
 /// Adds up the load of each name over all nodes, and returns the rows of the largest.

@@ -11,8 +11,10 @@ use kv_client_core::{
         either, get, key, put, range,
     },
 };
-use kv_jsonl::{Fields, Object, lines::strip_bom};
-use kv_kubernetes::is_object;
+use kv_formats::{
+    jsonl::{Fields, Object, lines::strip_bom},
+    kubernetes::is_object,
+};
 use kv_types::{Compare, KeyRange, TransactionOperation};
 use serde_json::Value;
 

@@ -5,7 +5,7 @@ use kv_client_core::{
     Client, ClusterStatus, NodeReport,
     internals::{first_release, node_summary},
 };
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::units::Warning;
 use serde_json::Value;
 

@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use futures::{StreamExt as _, future::OptionFuture};
 use kv_client_core::{WatchEvent, internals::Point, only};
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::{Change, KeyValue};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;

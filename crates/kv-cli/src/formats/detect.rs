@@ -5,7 +5,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kv_jsonl::Fields;
+use kv_formats::jsonl::Fields;
 
 use super::input::{Input, shell_name};
 use super::json::{ENTRY_FIELDS, LOST_ACCESS};

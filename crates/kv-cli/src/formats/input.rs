@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::Path;
 
-use kv_jsonl::lines::{is_standard, strip_bom};
+use kv_formats::jsonl::lines::{is_standard, strip_bom};
 
 use super::sink::Stop;
 

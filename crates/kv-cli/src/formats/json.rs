@@ -11,7 +11,7 @@ use std::io::BufRead;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use kv_jsonl::{
+use kv_formats::jsonl::{
     Fields,
     lines::{Found, LINE_BYTES_MAX, read_line, strip_bom},
 };

@@ -5,7 +5,7 @@
 
 use std::io::BufRead;
 
-use kv_jsonl::lines::LINE_BYTES_MAX;
+use kv_formats::jsonl::lines::LINE_BYTES_MAX;
 
 use super::sink::Stop;
 

@@ -1,7 +1,7 @@
 //! The difference between two versions of a key, as `kvctl` shows it.
 
 use bytes::Bytes;
-use kv_kubernetes::Secrets;
+use kv_formats::kubernetes::Secrets;
 use kv_net::IncomingBody;
 use kv_types::Fault;
 use serde_json::{Value, json};
@@ -35,8 +35,8 @@ pub(super) async fn of_key(
         if query.raw("secrets") == Some("shown") { Secrets::Shown } else { Secrets::Masked };
     let compare = || {
         json!({
-            "rows": kv_diff::compare(old.as_deref(), new.as_deref(), secrets),
-            "has_secrets": old.iter().chain(&new).any(|it| kv_diff::is_secret(it)),
+            "rows": kv_formats::diff::compare(old.as_deref(), new.as_deref(), secrets),
+            "has_secrets": old.iter().chain(&new).any(|it| kv_formats::diff::is_secret(it)),
         })
     };
     Ok(service.offload().run(bytes.saturating_mul(COST_PER_BYTE), compare).await)

@@ -1,7 +1,7 @@
 //! A prefix as a whole: its space, its export and its deletion.
 
 use bytes::Bytes;
-use kv_kubernetes::{foreign_directory, is_object};
+use kv_formats::kubernetes::{foreign_directory, is_object};
 use kv_state::access::{Keys, Need};
 use kv_types::{
     AdminRequest, AdminResponse, Check, Compare, CompareKeys, Fault, Growing, KeyRange, KeyValue,

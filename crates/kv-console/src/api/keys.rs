@@ -3,7 +3,7 @@
 //! A visitor sees the keys that they may read, as if there were no others.
 
 use bytes::Bytes;
-use kv_kubernetes::{Object, Secrets};
+use kv_formats::kubernetes::{Object, Secrets};
 use kv_service::Charge;
 use kv_state::access::{Keys, Need};
 use kv_types::{Fault, KeyRange, Projection};

@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use hyper::{Method, Request, StatusCode, header::HeaderValue};
-use kv_kubernetes::Object;
+use kv_formats::kubernetes::Object;
 use kv_net::IncomingBody;
 use kv_service::{Charge, RequestContext, Service};
 use kv_state::access::Need;

@@ -161,7 +161,7 @@ impl Plan {
             };
             let created = then.as_ref().map_or(0, |it| it.create_revision);
             let is_object =
-                now.as_ref().is_some_and(|it| kv_kubernetes::is_object(&key, &it.value));
+                now.as_ref().is_some_and(|it| kv_formats::kubernetes::is_object(&key, &it.value));
             let value = then.map(|it| it.value);
             bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
             // A single value may be as large as the store allows.

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use kv_kubernetes::Writer;
+use kv_formats::kubernetes::Writer;
 use kv_types::{
     Check, Compare, CompareKeys, Fault, Relation, Request, Response, Transaction,
     TransactionOperation, WriteOperation, WriteRequest,

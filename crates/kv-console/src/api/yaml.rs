@@ -24,7 +24,7 @@ pub(super) async fn check(
     let cost = text.len() * COST_PER_BYTE;
     upload::reserve(store.service, &mut memory, cost).await?;
     let parse = || {
-        let error = kv_yaml::check(text).err();
+        let error = kv_formats::yaml::check(text).err();
         json!({ "error": error.map(|it| json!({ "line": it.marker().line(), "reason": it.info() })) })
     };
     Ok(store.service.offload().run(cost, parse).await)

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use kv_client_core::KEY_BYTES_MAX;
-use kv_jsonl::lines::{self, Lines};
+use kv_formats::jsonl::lines::{self, Lines};
 use kv_types::units::counted;
 
 use crate::args::{Apply, KeyForm, Layout, Lists, Reading};

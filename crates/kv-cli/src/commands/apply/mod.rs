@@ -13,7 +13,7 @@ mod plan;
 
 use std::sync::Arc;
 
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::units::counted;
 
 pub(super) use self::file::Size;

@@ -207,7 +207,7 @@ impl Plan {
             if value
                 .iter()
                 .chain(current.map(|it| &it.value))
-                .any(|it| kv_kubernetes::is_object(key, it))
+                .any(|it| kv_formats::kubernetes::is_object(key, it))
             {
                 return Err(Failure::usage(
                     format!(

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use kv_backup::continuous::{self, Destination};
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::units::counted;
 
 use crate::args::{Format, Global};

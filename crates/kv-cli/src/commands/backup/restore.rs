@@ -7,7 +7,7 @@ use kv_backup::{
     continuous::{Catalog, Destination, Rebuilt, Restores, Target, Users, rebuild, time_text},
     snapshot::Totals,
 };
-use kv_jsonl::{Object, lines::is_standard};
+use kv_formats::jsonl::{Object, lines::is_standard};
 use kv_types::units::counted;
 
 use crate::commands::snapshot::{self, blocking, keep, may_replace, temp_file_beside};

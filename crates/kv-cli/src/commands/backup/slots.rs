@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use kv_backup::{continuous::time_text, slot_name};
 use kv_client_core::{Client, Effect, Error, ErrorKind, internals::bytes_text};
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::{BackupChange, BackupStatus, Backups, Incarnation, Response, unix_ms};
 
 use super::utc_text;

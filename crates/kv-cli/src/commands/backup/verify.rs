@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use kv_backup::continuous::{self, Destination, Period, Report, time_text};
 use kv_client_core::internals::{bytes_text, system_time};
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::units::{Warning, counted, show_duration};
 
 use super::utc_text;

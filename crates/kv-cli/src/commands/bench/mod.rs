@@ -17,7 +17,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use hdrhistogram::Histogram;
 use kv_client_core::{Client, prefix};
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 
 use self::watchers::{Seen, Watchers};
 use self::worker::{Keys, Tally, Worker};

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::future::OptionFuture;
 use kv_client_core::{ClusterStatus, NodeReport, internals::Contact};
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::{
     BackupMode, BackupStatus, Limit, LimitUse, NodeDescription, NodeReply, Role, Survey,
     health::{Health, SWITCHING_ADVICE},

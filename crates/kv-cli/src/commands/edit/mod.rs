@@ -44,7 +44,9 @@ pub(crate) async fn edit(global: &Global, key: OsString) -> Result<(), Failure> 
     };
     draft.discard();
     output.line(&match output.format() {
-        Format::Json => kv_jsonl::Object::new().with("revision", written.revision).to_line(),
+        Format::Json => {
+            kv_formats::jsonl::Object::new().with("revision", written.revision).to_line()
+        }
         Format::Plain | Format::Raw | Format::Table => written.revision.to_string(),
     })?;
     output.flush()

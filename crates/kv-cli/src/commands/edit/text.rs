@@ -1,6 +1,6 @@
 //! Compares a value before and after an edit.
 
-use kv_jsonl::lines::strip_bom;
+use kv_formats::jsonl::lines::strip_bom;
 use serde::de::IgnoredAny;
 
 /// Larger values are not checked, because the parser may need a hundred bytes of memory for each byte.
@@ -61,7 +61,7 @@ fn json_error(text: &[u8]) -> Option<usize> {
 
 fn yaml_error(text: &[u8]) -> Option<String> {
     let text = str::from_utf8(text).ok().filter(|it| it.len() <= YAML_BYTES_MAX)?;
-    let error = kv_yaml::check(text).err()?;
+    let error = kv_formats::yaml::check(text).err()?;
     Some(format!("the YAML is invalid at line {}: {}", error.marker().line(), error.info()))
 }
 

@@ -27,7 +27,7 @@ use kv_client_core::{
     Client,
     internals::{Copy, FIRST_REVISION, HOLD_TTL},
 };
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::{
     LEASE_HOLD,
     units::{Warning, counted},

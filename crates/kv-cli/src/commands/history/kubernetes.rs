@@ -1,7 +1,7 @@
 //! `revert --namespace` and `--crd`: finds the revisions in which Kubernetes has deleted an object and its contents.
 
 use kv_client_core::only;
-use kv_kubernetes::{DEFAULT_ROOT, Deletion, is_being_deleted};
+use kv_formats::kubernetes::{DEFAULT_ROOT, Deletion, is_being_deleted};
 use kv_types::Change;
 
 use super::plan::Period;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_backup::continuous::Values;
 use kv_client_core::{Client, ErrorKind};
-use kv_kubernetes::is_object;
+use kv_formats::kubernetes::is_object;
 use kv_types::{KeyRange, KeyValue};
 
 use super::{Counts, Line};

@@ -5,7 +5,7 @@ use std::mem;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::units::counted;
 use tokio::sync::mpsc;
 

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::executor::block_on;
 use kv_client_core::Client;
-use kv_jsonl::lines::{self, Lines};
-use kv_kubernetes::Writer;
+use kv_formats::{
+    jsonl::lines::{self, Lines},
+    kubernetes::Writer,
+};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::surplus::{Deletions, Surplus};

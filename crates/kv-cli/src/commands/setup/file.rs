@@ -86,7 +86,7 @@ impl Wanted {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim_start_matches('\u{feff}');
         let wanted: Self = serde_json::from_str(text).map_err(|error| without_value(&error))?;
-        kv_jsonl::check_names(text.as_bytes())?;
+        kv_formats::jsonl::check_names(text.as_bytes())?;
         if let Some(to) = wanted.restore.as_ref().and_then(|it| it.to.as_deref()) {
             nonzero_point(to).map_err(|problem| format!("restore.to: {problem}"))?;
         }

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use kv_backup::snapshot::{Input, Reader, Totals, Verified, read_all};
 use kv_backup::{Keys, continuous::Restores};
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::units::counted;
 
 pub(super) use self::restore_access::{AccessRestore, warn_if_exposed};

@@ -25,7 +25,7 @@ use kv_client_core::{
     Client, ErrorKind, Lease, all, between, starting_at,
     transaction::{Operation, delete, delete_range, each_of, key, put},
 };
-use kv_jsonl::Object;
+use kv_formats::jsonl::Object;
 use kv_types::{
     BackupChange, Incarnation, IncarnationOrigin, KeyRange, KeyValue, Limit,
     RESTORE_MARKER as MARKER, Response, RestoreMode,

@@ -14,7 +14,7 @@ use std::{
 
 use futures::TryStreamExt as _;
 use kv_client_core::Client;
-use kv_jsonl::lines::is_standard;
+use kv_formats::jsonl::lines::is_standard;
 use kv_types::BackupMode;
 use tempfile::NamedTempFile;
 use tokio::time::timeout;

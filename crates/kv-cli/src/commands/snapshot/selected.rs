@@ -12,8 +12,10 @@ use std::time::Instant;
 use bytes::Bytes;
 use kv_backup::snapshot::{Batch, Batches, Head, Input, Reader, Totals};
 use kv_client_core::{Client, ErrorKind, only, transaction::key};
-use kv_jsonl::Object;
-use kv_kubernetes::{Writer, is_object};
+use kv_formats::{
+    jsonl::Object,
+    kubernetes::{Writer, is_object},
+};
 use kv_types::{KeyRange, KeyValue, units::counted};
 
 use super::restore::unchanged;

@@ -11,7 +11,7 @@ use kv_client_core::{
     Client, ErrorKind,
     internals::{Takeovers as _, witnesses},
 };
-use kv_jsonl::{Object, exported};
+use kv_formats::jsonl::{Object, exported};
 use kv_types::{
     AccessBackup, Change, IncarnationOrigin, Limit, takeover::MemberReport, units::counted,
 };

@@ -52,7 +52,7 @@ fn value(text: Vec<u8>, keeps_json: bool) -> Value {
         Err(_) if text.starts_with(b"\"") || !is_json() => {
             Value::Invalid { problem: "is not JSON in UTF-8", fix: "correct it" }
         }
-        Err(_) if kv_jsonl::check_names(&text).is_err() => Value::Invalid {
+        Err(_) if kv_formats::jsonl::check_names(&text).is_err() => Value::Invalid {
             problem: "has an object with a name twice",
             fix: "remove one of the two",
         },

@@ -40,7 +40,7 @@ pub(super) fn json(mut input: Input, options: &Reading, sink: &mut Sink<'_>) -> 
 
 pub(super) fn yaml(input: Input, options: &Reading, sink: &mut Sink<'_>) -> Result<(), Stop> {
     let text = utf8(whole(input, "YAML", TEXT_BYTES_MAX)?)?;
-    let text = kv_yaml::indent_closing_brackets(&text);
+    let text = kv_formats::yaml::indent_closing_brackets(&text);
     read_checked(options, sink, |keys| yaml::read(&text, keys))
 }
 

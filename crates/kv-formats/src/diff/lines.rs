@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::{
+use crate::diff::{
     align::Aligner,
     rows::{Rows, common_ends},
 };

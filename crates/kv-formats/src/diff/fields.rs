@@ -2,9 +2,9 @@
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-use kv_kubernetes::{Node, Secrets};
+use crate::kubernetes::{Node, Secrets};
 
-use crate::{align::Aligner, escape::abridge, lines, rows::Rows};
+use crate::diff::{align::Aligner, escape::abridge, lines, rows::Rows};
 
 /// Kubernetes' record of which controller has set which field. It changes along with most fields, and would bury them.
 const MANAGED_FIELDS: &str = "metadata.managedFields";

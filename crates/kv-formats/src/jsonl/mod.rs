@@ -1,8 +1,6 @@
 //! JSON lines, the format of exports, snapshots, backup segments and `kvctl pipe`.
 //!
 //! [`Object`] writes a line, [`Fields`] parses one, and [`lines`] reads them from a plain or compressed file.
-//!
-//! This crate is internal, and its API may change in any release.
 
 #![expect(
     clippy::missing_errors_doc,

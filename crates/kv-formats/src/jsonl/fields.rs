@@ -6,8 +6,8 @@ use bytes::Bytes;
 use kv_types::KeyRange;
 use serde_json::{Map, Value};
 
-use crate::lines::strip_bom;
-use crate::unique;
+use crate::jsonl::lines::strip_bom;
+use crate::jsonl::unique;
 
 /// The fields of an object. Each is taken once, so that any remaining field can be reported as unexpected.
 #[derive(Debug)]

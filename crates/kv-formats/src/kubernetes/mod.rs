@@ -5,8 +5,6 @@
 //! mask a Secret. A manifest of one is masked too.
 //!
 //! The results contain text from the store, which the caller must escape.
-//!
-//! This crate is internal, and its API may change in any release.
 
 #![deny(clippy::indexing_slicing)]
 

@@ -109,7 +109,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::fields::Fields;
+    use crate::jsonl::fields::Fields;
 
     fn key_value(key: &[u8], value: &[u8]) -> KeyValue {
         KeyValue {

@@ -1,6 +1,6 @@
 //! Shortens the search for Kubernetes' objects in a range that is to be deleted.
 
-use crate::{metadata::DEFAULT_ROOT, writer::is_object};
+use crate::kubernetes::{metadata::DEFAULT_ROOT, writer::is_object};
 
 /// Returns the directory that need not be read any further: it has filled a page with other values, and one that the API server
 /// writes to has only its objects. `page` has keys and values, in ascending order.

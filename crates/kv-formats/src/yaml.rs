@@ -1,6 +1,4 @@
 //! Makes `kvctl`, the console and the reader of etcd's files agree on what is valid YAML.
-//!
-//! This crate is internal, and its API may change in any release.
 
 use std::{borrow::Cow, collections::BTreeSet};
 

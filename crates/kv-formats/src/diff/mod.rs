@@ -2,8 +2,6 @@
 //!
 //! JSON and Kubernetes objects are compared by field, text by line, and anything else by byte. Where one method finds no difference
 //! or exceeds a limit, the next one takes over, so different values never look the same.
-//!
-//! This crate is internal, and its API may change in any release.
 
 mod align;
 mod escape;
@@ -14,7 +12,7 @@ mod rows;
 #[cfg(test)]
 mod tests;
 
-use kv_kubernetes::{Node, Object, Secrets};
+use crate::kubernetes::{Node, Object, Secrets};
 
 pub use self::escape::{checksum, escape};
 pub use self::rows::{Line, Row};

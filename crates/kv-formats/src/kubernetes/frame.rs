@@ -10,7 +10,7 @@ use std::{borrow::Cow, io::Read as _};
 use crc::{CRC_32_ISCSI, Crc};
 use flate2::bufread::DeflateDecoder;
 
-use crate::wire;
+use crate::kubernetes::wire;
 
 pub(crate) const MAGIC: &[u8] = b"\0k8s";
 /// The API server compresses no larger object.
@@ -51,7 +51,7 @@ pub(crate) mod tests {
     use flate2::{Compression, bufread::DeflateEncoder};
 
     use super::*;
-    use crate::{Object, Secrets};
+    use crate::kubernetes::{Object, Secrets};
 
     pub(crate) fn framed(algorithm: u8, body: &[u8]) -> Vec<u8> {
         let head = [MAGIC, &[algorithm]].concat();

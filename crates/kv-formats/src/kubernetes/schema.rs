@@ -2,7 +2,7 @@
 //!
 //! `schema.txt` is derived from the protobuf definitions in `k8s.io/api` and `k8s.io/apimachinery`, which are copyright The
 //! Kubernetes Authors and licensed under Apache 2.0. Generated Rust types would take minutes to compile. To update it, run
-//! `go run ./schema apiserver > ../../crates/kv-kubernetes/src/schema.txt` in `tests/conformance`.
+//! `go run ./schema apiserver > ../../crates/kv-formats/src/kubernetes/schema.txt` in `tests/conformance`.
 //!
 //! Each line is a message, and they are sorted. `*` marks a list, and `%` a map:
 //!

@@ -1,6 +1,6 @@
 //! Splits JSON into a tree whose leaves keep their source text. `serde_json::Value` would round numbers and drop duplicate fields.
 
-use kv_kubernetes::Node;
+use crate::kubernetes::Node;
 use serde::de::IgnoredAny;
 use serde_json::Deserializer;
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, de::IgnoredAny};
 
-use crate::{ENCRYPTED, PROTOBUF, frame, wire};
+use crate::kubernetes::{ENCRYPTED, PROTOBUF, frame, wire};
 
 /// The number of `metadata` in an object, those of its fields, and that of `uid` in an owner reference.
 const METADATA: u64 = 1;

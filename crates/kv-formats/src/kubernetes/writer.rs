@@ -15,7 +15,7 @@ use std::{
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
-use crate::metadata::{DEFAULT_ROOT, Reading};
+use crate::kubernetes::metadata::{DEFAULT_ROOT, Reading};
 
 /// The number of writes in flight.
 const CONCURRENCY: usize = 64;
@@ -229,7 +229,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::frame::tests::framed;
+    use crate::kubernetes::frame::tests::framed;
 
     const ENCRYPTED: &[u8] = b"k8s:enc:aescbc:v1:key:data";
 

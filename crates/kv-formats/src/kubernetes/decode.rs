@@ -8,7 +8,7 @@ use std::{
 
 use serde_json::Value as Json;
 
-use crate::{
+use crate::kubernetes::{
     schema::Message,
     tree::Node,
     wire::{self, Value},

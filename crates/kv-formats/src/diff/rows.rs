@@ -5,7 +5,7 @@ use std::{fmt, iter::zip, ops::Range};
 use kv_types::units::counted;
 use serde::Serialize;
 
-use crate::escape::{
+use crate::diff::escape::{
     abridge, character_start, escape_fragment, is_continuation, show_trailing_spaces,
 };
 
