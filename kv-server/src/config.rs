@@ -6,7 +6,7 @@
 pub(crate) use kv_config::operations::LiveOperations;
 pub use kv_config::settings::{
     ConfigError, DEFAULT_LOG_FILTER, Given, LogConfig, LogFormat, Missing, Origin, Resolved,
-    cluster, file, from_variables, resolve, resolve_all, setting, units, variables,
+    cluster, file, from_variables, resolve, resolve_all, setting, variables,
 };
 pub use kv_config::{
     listen::{ListenAddress, ListenConfig, ListenSocket, Scheme},

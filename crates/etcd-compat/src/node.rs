@@ -6,7 +6,7 @@ use kv_config::settings::{Given, HEADER_TARGET};
 use kv_state::limits::{OPERATIONS_MAX, VALUE_BYTES_MAX};
 
 use super::translation::Translation;
-use kv_config::settings::units::show_duration;
+use kv_types::units::show_duration;
 
 /// etcd's quota if none is given.
 const QUOTA_BYTES: i64 = 2 << 30;

@@ -40,10 +40,7 @@ use tokio::{
 };
 
 use crate::{
-    config::{
-        LiveOperations, OperationsConfig, ServerConfig,
-        units::{show_duration, show_size},
-    },
+    config::{LiveOperations, OperationsConfig, ServerConfig},
     server::{
         Server, StartError,
         http::HttpService,
@@ -59,6 +56,7 @@ use crate::{
         net::{connection_limit::ConnectionLimit, http_connection::HttpOptions},
     },
 };
+use kv_types::units::{show_duration, show_size};
 
 const READY_POLL: Duration = Duration::from_millis(20);
 /// The longest delay of the warning about open listeners.

@@ -7,7 +7,6 @@
 //! ```
 //!
 //! * `server`, `operations`, `log`: the plain structs that a node starts from, and their defaults.
-//! * [`units`]: durations and sizes as text. A duration always has a unit.
 //! * [`cluster`]: the member list, `1=PEER/CLIENT,2=…`.
 //! * `members`: named members, `NAME=URL,…`.
 //! * [`setting`]: the settings table, from which flags, variables and file keys are derived.
@@ -33,7 +32,6 @@ mod members;
 mod resolve;
 pub mod setting;
 mod tls;
-pub mod units;
 pub mod variables;
 
 pub use crate::{

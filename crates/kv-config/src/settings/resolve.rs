@@ -10,10 +10,9 @@ use raft_core::NodeId;
 use super::{
     ConfigError, Given, LogConfig, OperationsConfig, Origin, ServerConfig, listeners, members,
     setting::{Draft, SETTINGS, Setting},
-    tls,
-    units::{show_duration, show_size},
-    variables,
+    tls, variables,
 };
+use kv_types::units::{show_duration, show_size};
 
 /// A validated configuration.
 #[derive(Clone, Debug)]

@@ -10,10 +10,8 @@ use kv_state::{
 };
 
 use super::Setting;
-use crate::settings::{
-    ListenAddress, LogFormat, cluster, members, tls,
-    units::{parse_duration, parse_size, show_duration, show_size},
-};
+use crate::settings::{ListenAddress, LogFormat, cluster, members, tls};
+use kv_types::units::{self, show_duration, show_size};
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -43,7 +41,7 @@ fn count(text: &str) -> Result<usize, String> {
 }
 
 fn size(text: &str) -> Result<usize, String> {
-    usize::try_from(parse_size(text)?)
+    usize::try_from(units::size(text)?)
         .map_err(|error| format!("`{text}` is more than this machine can address: {error}"))
 }
 
@@ -85,7 +83,7 @@ fn cluster_id(text: &str) -> Result<u128, String> {
 macro_rules! duration {
     ($name:literal, $flag:literal, $variable:literal, $($field:ident).+, $range:expr, $help:literal) => {
         Setting { name: $name, flag: $flag, variable: $variable, value_name: "DURATION", help: $help,
-            set: |draft, text| { draft.$($field).+ = parse_duration(text)?; Ok(()) },
+            set: |draft, text| { draft.$($field).+ = units::duration(text)?; Ok(()) },
             show: |draft| Some(show_duration(draft.$($field).+)),
             check: |draft| outside(draft.$($field).+, &$range, show_duration) }
     };
@@ -105,7 +103,7 @@ macro_rules! size {
 macro_rules! file_size {
     ($name:literal, $flag:literal, $variable:literal, $($field:ident).+, $range:expr, $help:literal) => {
         Setting { name: $name, flag: $flag, variable: $variable, value_name: "SIZE", help: $help,
-            set: |draft, text| { draft.$($field).+ = parse_size(text)?; Ok(()) },
+            set: |draft, text| { draft.$($field).+ = units::size(text)?; Ok(()) },
             show: |draft| Some(show_size(draft.$($field).+)),
             check: |draft| outside(draft.$($field).+, &$range, show_size) }
     };
