@@ -300,13 +300,6 @@
 #[doc = include_str!("../README.md")]
 mod readme {}
 
-/// `kvctl`, the command-line client, as a function.
-#[cfg(feature = "cli")]
-pub mod kvctl {
-    #[doc(inline)]
-    pub use kv_cli::main;
-}
-
 #[cfg(feature = "tls")]
 #[doc(inline)]
 pub use kv_client_core::tls;

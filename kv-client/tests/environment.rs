@@ -35,17 +35,3 @@ fn mistakes_name_the_variable() {
         assert!(error.to_string().contains(expected), "{vars:?}: {error}");
     }
 }
-
-#[cfg(feature = "cli")]
-#[test]
-fn every_variable_of_kvctl_is_read() {
-    let help = std::process::Command::new(env!("CARGO_BIN_EXE_kvctl")).arg("--help").output();
-    let help = String::from_utf8(help.unwrap().stdout).unwrap();
-    let words = help.split(|it: char| !it.is_ascii_uppercase() && it != '_');
-    let names: Vec<&str> = words.filter(|word| word.starts_with("KVCTL_")).collect();
-    assert!(names.len() >= 7, "{help}");
-    for name in names {
-        let error = ClientBuilder::from_vars([(name, "")]).unwrap_err();
-        assert_eq!(error.to_string(), format!("{name} is empty"));
-    }
-}

@@ -1,4 +1,4 @@
-//! Integration tests of the client and `kvctl`, against fake and real nodes.
+//! Integration tests of the client, against fake and real nodes.
 
 mod async_code;
 #[cfg(feature = "typed")]
@@ -10,10 +10,6 @@ mod environment;
 mod fake;
 mod fencing;
 mod host_names;
-#[cfg(feature = "cli")]
-mod kvctl;
-#[cfg(feature = "cli")]
-mod kvctl_access;
 #[cfg(feature = "typed")]
 mod optimistic;
 mod queue;

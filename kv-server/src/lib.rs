@@ -1,4 +1,5 @@
 #![doc = include_str!("../README.md")]
+#![cfg(feature = "server")]
 #![cfg_attr(
     not(all(feature = "cli", feature = "etcd")),
     expect(dead_code, reason = "serve only the command line, or etcd's clients")

@@ -52,7 +52,7 @@ const ARROWS: [(&str, &[&str]); 30] = [
             "raft-rpc",
         ],
     ),
-    ("kv-client", &["kv-cli", "kv-client-core"]),
+    ("kv-client", &["kv-client-core"]),
     ("crates/kv-state", &["kv-types", "lsm-store", "raft-core"]),
     ("crates/kv-replica", &["kv-state", "kv-types", "lsm-store", "raft-core", "raft-log"]),
     (
@@ -125,6 +125,7 @@ const ARROWS: [(&str, &[&str]); 30] = [
         &[
             "etcd-compat",
             "etcd-gateway",
+            "kv-cli",
             "kv-client-core",
             "kv-config",
             "kv-console",
@@ -179,6 +180,7 @@ const ARROWS: [(&str, &[&str]); 30] = [
         "tests",
         &[
             "etcd-wire",
+            "kv-cli",
             "kv-client",
             "kv-replica",
             "kv-server",
@@ -195,7 +197,7 @@ const ARROWS: [(&str, &[&str]); 30] = [
 /// The maximum number of direct dependencies of `raft-core`.
 const CORE_DEPENDENCIES_MAX: usize = 5;
 
-/// Packages that `kv-client` must not build without its default features.
+/// Packages that `kv-client` must not build.
 const NOT_IN_THE_CLIENT: [&str; 10] = [
     "clap",
     "clap_builder",
@@ -387,30 +389,42 @@ fn tree(arguments: &[&str]) -> BTreeSet<String> {
 }
 
 #[test]
-fn minimal_client_has_no_cli_dependencies() {
-    let packages = tree(&["-p", "kv-client", "--no-default-features"]);
+fn client_has_no_cli_dependencies() {
+    let packages = tree(&["-p", "kv-client"]);
     assert!(packages.contains("tarpc"), "the tree is complete: {packages:?}");
     for forbidden in NOT_IN_THE_CLIENT {
-        assert!(!packages.contains(forbidden), "kv-client without features builds {forbidden}");
+        assert!(!packages.contains(forbidden), "kv-client builds {forbidden}");
     }
-    let with_tool = tree(&["-p", "kv-client"]);
+    let with_tool = tree(&["-p", "kv-server"]);
     assert!(with_tool.contains("clap"), "the list of forbidden packages is about real ones");
 }
 
 #[test]
 fn minimal_server_has_no_cli_dependencies() {
-    let packages = tree(&["-p", "kv-server", "--no-default-features"]);
+    let packages = server_tree("server");
     for forbidden in ["clap", "clap_builder", "shlex", "kv-client-core", "prost", "tonic"] {
         assert!(!packages.contains(forbidden), "kv-server without features builds {forbidden}");
     }
 }
 
+/// Returns the packages that `kv-server` needs with only these features.
+fn server_tree(features: &str) -> BTreeSet<String> {
+    tree(&["-p", "kv-server", "--no-default-features", "--features", features])
+}
+
+#[test]
+fn each_program_builds_without_the_other() {
+    assert!(!server_tree("cli,etcd").contains("kv-cli"), "the server builds kvctl");
+    assert!(!server_tree("kvctl,s3").contains("lsm-store"), "kvctl builds the server");
+    let both = tree(&["-p", "kv-server"]);
+    assert!(both.contains("kv-cli") && both.contains("lsm-store"), "the names are real ones");
+}
+
 #[test]
 fn s3_client_is_built_only_where_it_is_used() {
-    assert!(!tree(&["-p", "kv-server"]).contains("object_store"), "the server makes no backups");
-    let without = tree(&["-p", "kv-client", "--no-default-features", "--features", "cli"]);
-    assert!(!without.contains("reqwest"), "kvctl without `s3` builds an HTTP client");
-    let with = tree(&["-p", "kv-client"]);
+    assert!(!server_tree("cli,etcd").contains("object_store"), "the server makes no backups");
+    assert!(!server_tree("kvctl").contains("reqwest"), "kvctl without `s3` builds an HTTP client");
+    let with = server_tree("s3");
     assert!(with.contains("object_store") && with.contains("reqwest"), "the names are real ones");
 }
 

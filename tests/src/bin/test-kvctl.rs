@@ -4,5 +4,5 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    kv_client::kvctl::main()
+    kv_cli::main()
 }

@@ -10,6 +10,10 @@
 
 mod addresses;
 mod apply_conflicts;
+#[path = "../../../crates/kv-client-core/tests/fake/mod.rs"]
+mod fake;
+mod faulty_nodes;
+mod logins;
 mod shell;
 mod terminal;
 
@@ -168,5 +172,18 @@ fn examples_of_every_command_are_run() {
         // A command that needs a subcommand repeats the examples of its subcommands.
         let is_parent = page.contains(&format!("Usage: kvctl {command} <COMMAND>"));
         assert!(is_parent || run.contains(command), "examples.md lacks `example {command}`");
+    }
+}
+
+#[test]
+fn every_variable_of_kvctl_is_read() {
+    let help = std::process::Command::new(programs!().kvctl).arg("--help").output();
+    let help = String::from_utf8(help.unwrap().stdout).unwrap();
+    let words = help.split(|it: char| !it.is_ascii_uppercase() && it != '_');
+    let names: Vec<&str> = words.filter(|word| word.starts_with("KVCTL_")).collect();
+    assert!(names.len() >= 7, "{help}");
+    for name in names {
+        let error = kv_client::ClientBuilder::from_vars([(name, "")]).unwrap_err();
+        assert_eq!(error.to_string(), format!("{name} is empty"));
     }
 }

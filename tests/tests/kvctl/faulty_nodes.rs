@@ -40,7 +40,7 @@ impl Outcome {
 }
 
 fn command(endpoints: &[String], arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kvctl"));
+    let mut command = Command::new(env!("CARGO_BIN_EXE_test-kvctl"));
     command
         .args(arguments)
         .env("KVCTL_ENDPOINTS", endpoints.join(","))

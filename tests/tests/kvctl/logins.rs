@@ -33,7 +33,7 @@ impl Shell {
 
     /// Runs a script, checks its exit code, and returns its standard output followed by its standard error.
     async fn run(&self, script: &str, code: i32) -> String {
-        let programs = Path::new(env!("CARGO_BIN_EXE_kvctl")).parent().expect("a directory");
+        let programs = Path::new(env!("CARGO_BIN_EXE_test-kvctl")).parent().expect("a directory");
         let path = std::env::var("PATH").unwrap_or_default();
         let output = Command::new("sh")
             .args(["-ec", script])
