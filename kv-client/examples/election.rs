@@ -2,6 +2,7 @@
 //! against a cluster (`kv-server dev`), and kill the leader.
 
 #![expect(clippy::print_stdout, reason = "examples print their results")]
+#![expect(clippy::disallowed_methods, reason = "examples run in real time")]
 
 use std::time::Duration;
 

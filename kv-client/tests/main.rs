@@ -1,12 +1,13 @@
 //! Integration tests of the client, against fake and real nodes.
 
+#![expect(clippy::disallowed_methods, reason = "these tests use the client as programs do")]
+
 mod async_code;
 #[cfg(feature = "typed")]
 mod cache;
 mod client;
 mod coordination;
 mod environment;
-#[path = "../../crates/kv-client-core/tests/fake/mod.rs"]
 mod fake;
 mod fencing;
 mod host_names;

@@ -23,7 +23,7 @@
 
 use std::{collections::BTreeMap, fmt, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use kv_client_core::Client;
+use kv_client::Client;
 use kv_net::{Connector, TcpConnector};
 use kv_state::level::Level;
 use lsm_store::vfs::{RealVfs, Vfs};

@@ -37,7 +37,7 @@ use futures::{
     executor::block_on,
     future::{BoxFuture, join_all, try_join_all},
 };
-use kv_client_core::Client;
+use kv_client::Client;
 use kv_net::{Connector, Io, TcpConnector};
 use kv_state::level::Level;
 use parking_lot::Mutex;

@@ -26,7 +26,7 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 30] = [
+const ARROWS: [(&str, &[&str]); 29] = [
     ("raft-core", &[]),
     ("crates/lsm-table", &[]),
     ("lsm-store", &["lsm-table"]),
@@ -36,15 +36,15 @@ const ARROWS: [(&str, &[&str]); 30] = [
     ("crates/kv-net", &["kv-runtime", "kv-types", "raft-core"]),
     ("crates/etcd-wire", &["kv-net", "kv-runtime", "kv-types"]),
     ("raft-rpc", &["kv-net", "kv-runtime", "kv-types", "raft-core"]),
-    ("crates/kv-client-core", &["kv-net", "kv-runtime", "kv-types", "raft-core", "raft-rpc"]),
+    ("kv-client", &["kv-net", "kv-runtime", "kv-types", "raft-core", "raft-rpc"]),
     ("crates/kv-formats", &["kv-types"]),
-    ("crates/kv-backup", &["kv-client-core", "kv-formats", "kv-types"]),
+    ("crates/kv-backup", &["kv-client", "kv-formats", "kv-types"]),
     (
         "crates/kv-cli",
         &[
             "etcd-wire",
             "kv-backup",
-            "kv-client-core",
+            "kv-client",
             "kv-formats",
             "kv-net",
             "kv-types",
@@ -52,7 +52,6 @@ const ARROWS: [(&str, &[&str]); 30] = [
             "raft-rpc",
         ],
     ),
-    ("kv-client", &["kv-client-core"]),
     ("crates/kv-state", &["kv-types", "lsm-store", "raft-core"]),
     ("crates/kv-replica", &["kv-state", "kv-types", "lsm-store", "raft-core", "raft-log"]),
     (
@@ -106,7 +105,7 @@ const ARROWS: [(&str, &[&str]); 30] = [
         "crates/etcd-compat",
         &[
             "etcd-wire",
-            "kv-client-core",
+            "kv-client",
             "kv-config",
             "kv-formats",
             "kv-net",
@@ -126,7 +125,7 @@ const ARROWS: [(&str, &[&str]); 30] = [
             "etcd-compat",
             "etcd-gateway",
             "kv-cli",
-            "kv-client-core",
+            "kv-client",
             "kv-config",
             "kv-console",
             "kv-net",
@@ -163,7 +162,7 @@ const ARROWS: [(&str, &[&str]); 30] = [
         "crates/kv-testbed",
         &[
             "etcd-wire",
-            "kv-client-core",
+            "kv-client",
             "kv-net",
             "kv-node",
             "kv-runtime",
@@ -330,12 +329,12 @@ fn no_example_goes_untested() {
 #[test]
 fn server_depends_on_client_only_for_cli_and_embed() {
     let manifest = manifest("kv-server");
-    let client = &manifest["dependencies"]["kv-client-core"];
+    let client = &manifest["dependencies"]["kv-client"];
     assert_eq!(client.get("optional").and_then(toml::Value::as_bool), Some(true), "{client}");
     let features = manifest["features"].as_table().unwrap();
     for (feature, parts) in features {
         let enables_client = parts.as_array().unwrap().iter().any(|part| {
-            part.as_str().is_some_and(|part| part.trim_start_matches("dep:") == "kv-client-core")
+            part.as_str().is_some_and(|part| part.trim_start_matches("dep:") == "kv-client")
         });
         assert_eq!(
             enables_client,
@@ -402,7 +401,7 @@ fn client_has_no_cli_dependencies() {
 #[test]
 fn minimal_server_has_no_cli_dependencies() {
     let packages = server_tree("server");
-    for forbidden in ["clap", "clap_builder", "shlex", "kv-client-core", "prost", "tonic"] {
+    for forbidden in ["clap", "clap_builder", "shlex", "kv-client", "prost", "tonic"] {
         assert!(!packages.contains(forbidden), "kv-server without features builds {forbidden}");
     }
 }
@@ -432,7 +431,7 @@ fn s3_client_is_built_only_where_it_is_used() {
 #[test]
 fn no_layer_parses_a_message() {
     let parsers = ["starts_with(", "contains(", "strip_prefix(", "split_once("];
-    let layers = "kv-types raft-rpc kv-state kv-replica kv-node kv-service etcd-gateway kv-console kv-client-core";
+    let layers = "kv-types raft-rpc kv-state kv-replica kv-node kv-service etcd-gateway kv-console kv-client";
     let is_checked = |name: &str| {
         layers.split(' ').any(|layer| name.contains(&format!("{layer}/src/")))
             && !name.contains("tests")
@@ -578,10 +577,10 @@ fn without_example(items: &[(String, String)]) -> Vec<&str> {
 fn public_client_items_have_examples() {
     let mut items: Vec<(String, String)> = rust_files()
         .iter()
-        .filter(|path| path.starts_with(root().join("crates/kv-client-core/src")))
+        .filter(|path| path.starts_with(root().join("kv-client/src")))
         .flat_map(|path| documented_items(&fs::read_to_string(path).unwrap()))
         .collect();
-    let header = fs::read_to_string(root().join("crates/kv-client-core/src/lib.rs")).unwrap();
+    let header = fs::read_to_string(root().join("kv-client/src/lib.rs")).unwrap();
     let internals = layers::paths(header.split_once("pub mod internals").unwrap().1);
     items.retain(|(name, documentation)| {
         let owner = name.split("::").next();

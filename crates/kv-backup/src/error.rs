@@ -2,7 +2,7 @@
 
 use std::io;
 
-use kv_client_core::{Effect, Error, ErrorKind};
+use kv_client::{Effect, Error, ErrorKind};
 
 /// The reason why a backup cannot be written or read.
 #[derive(Debug, thiserror::Error)]

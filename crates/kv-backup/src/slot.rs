@@ -3,7 +3,7 @@
 use std::path::{self, Path};
 use std::time::Duration;
 
-use kv_client_core::Client;
+use kv_client::Client;
 use kv_types::{BACKUP_TEXT_BYTES_MAX, BackupChange, BackupMode, BackupReport, Growing, Response};
 use tokio::time::{sleep, timeout};
 

@@ -3,7 +3,7 @@
 use std::io;
 
 use kv_backup::BackupError;
-use kv_client_core::{Effect, Error, ErrorKind};
+use kv_client::{Effect, Error, ErrorKind};
 
 /// The reason why a command did not succeed.
 #[derive(Debug)]

@@ -1,6 +1,6 @@
 //! The JSON forms of a cursor and of a point in the history.
 
-use kv_client_core::Cursor;
+use kv_client::Cursor;
 use kv_formats::jsonl::{Fields, Object};
 use serde_json::Value;
 

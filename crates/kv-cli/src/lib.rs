@@ -18,7 +18,7 @@ mod commands;
 mod endpoints;
 mod failure;
 #[cfg(test)]
-#[path = "../../kv-client-core/tests/fake/status.rs"]
+#[path = "../../../kv-client/tests/fake/status.rs"]
 mod fake_status;
 mod formats;
 mod job_groups;

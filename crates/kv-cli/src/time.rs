@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kv_client_core::{
+use kv_client::{
     Client,
     internals::{Point, system_time},
 };

@@ -3,8 +3,8 @@
 use std::{cell::Cell, time::Duration};
 
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use kv_client::internals::{Takeovers as _, witnesses};
 use kv_client::{Client, ErrorKind, prefix};
-use kv_client_core::internals::{Takeovers as _, witnesses};
 use kv_test_client::{FrontEnd, Op, Session};
 use kv_testbed::{Cluster, Links, Setup, client_addr, eventually, peer_addr, until};
 use kv_types::takeover::Leases;

@@ -10,7 +10,7 @@
 
 mod addresses;
 mod apply_conflicts;
-#[path = "../../../crates/kv-client-core/tests/fake/mod.rs"]
+#[path = "../../../kv-client/tests/fake/mod.rs"]
 mod fake;
 mod faulty_nodes;
 mod logins;

@@ -25,7 +25,7 @@ const CYCLES: [(&str, &str); 6] = [
     // `Request` and `Response` contain the messages, which contain keys and operations.
     ("crates/kv-types", "access admin backup change_log inspection kv ordered space transaction"),
     // `Client` creates the handles, and each of them holds a client.
-    ("crates/kv-client-core", "admin builder client coordination kv"),
+    ("kv-client", "admin builder client coordination kv"),
     // The simulated clients run workloads, which draw from the simulation's generator.
     ("crates/kv-sim", "sim workload"),
 ];

@@ -24,7 +24,7 @@ use std::{
 
 use etcd_wire::member::{DATABASE_PATH, Member, MemberDirectory};
 use futures::future::BoxFuture;
-use kv_client_core::Client;
+use kv_client::Client;
 use kv_config::{
     members::{ClusterState, MembersConfig},
     settings::{OperationsConfig, ServerConfig},

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_client_core::{Client, Error};
+use kv_client::{Client, Error};
 use serde::{Deserialize, Serialize};
 
 use super::clocks::SKEW_MAX_MS;

@@ -6,7 +6,7 @@
 
 use std::time::SystemTime;
 
-use kv_client_core::Client;
+use kv_client::Client;
 pub(super) use kv_types::revision_clock::SKEW_MAX_MS;
 use kv_types::unix_ms;
 use tokio::time::Instant;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
-use kv_client_core::{
+use kv_client::{
     Client, Effect, Error, ErrorKind, all,
     internals::{LeaseHistory as _, mismatch},
 };

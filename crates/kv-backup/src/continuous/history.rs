@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use kv_client_core::Stamp;
+use kv_client::Stamp;
 use kv_types::{Change, IncarnationId, KeyRange, KeyValue, unix_ms};
 
 use super::catalog::{Catalog, readable};

@@ -24,7 +24,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use kv_client_core::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use kv_client::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kv_formats::jsonl::{
     Fields, Object, item,
     lines::{self, Found, LINE_BYTES_MAX, Lines},

@@ -8,7 +8,7 @@ use std::future::ready;
 use std::time::SystemTime;
 
 use futures::{Stream, StreamExt as _, stream};
-use kv_client_core::{
+use kv_client::{
     Client, all,
     internals::{LeaseHistory as _, system_time},
 };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use kv_client_core::Credentials;
+use kv_client::Credentials;
 use kv_net::Connector;
 
 use super::{DEFAULT_ENDPOINTS, duration};

@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::SystemTime;
 
-use kv_client_core::Client;
+use kv_client::Client;
 use kv_types::{NodeReply, Survey, hide_quoted, units::Warning};
 use serde_json::{Value, json};
 

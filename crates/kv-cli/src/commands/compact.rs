@@ -1,6 +1,6 @@
 //! `compact`: discards history.
 
-use kv_client_core::{Client, Conditional, Error, ErrorKind};
+use kv_client::{Client, Conditional, Error, ErrorKind};
 use kv_formats::jsonl::Object;
 
 use super::{client, revision_at};

@@ -1,6 +1,6 @@
 //! `defrag`: erases compacted history from the files of every node.
 
-use kv_client_core::ErrorKind;
+use kv_client::ErrorKind;
 
 use super::client;
 use crate::args::Global;

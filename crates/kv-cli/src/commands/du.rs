@@ -6,7 +6,7 @@ use std::io;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use kv_backup::{Spill, SpillMap};
-use kv_client_core::Client;
+use kv_client::Client;
 use kv_formats::jsonl::Object;
 use kv_types::{Consistency, QuotaUse, Sizes, SpaceRequest, SpaceSum};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_client_core::{
+use kv_client::{
     Credentials, Error, ErrorKind,
     internals::{LOGIN_HINT, TOKEN},
 };

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal as _, Read as _};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_client_core::{
+use kv_client::{
     Client, Conditional, Deleted, Error, ErrorKind, VALUE_BYTES_MAX, Written,
     internals::{bytes_text, read_together, value_too_large},
 };

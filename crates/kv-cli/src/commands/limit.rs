@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_client_core::Client;
+use kv_client::Client;
 use kv_formats::jsonl::Object;
 use kv_types::{Limit, LimitChange, LimitUse, ROOT, Resource, Subject, show_name, units::Warning};
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
-use kv_client_core::{Client, Error, prefix};
+use kv_client::{Client, Error, prefix};
 use kv_types::{KeyRange, KeyValue};
 use parking_lot::Mutex;
 use serde::de::IgnoredAny;

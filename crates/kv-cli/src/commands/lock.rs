@@ -14,7 +14,7 @@ use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use kv_client_core::{LockGuard, ignores_hangup};
+use kv_client::{LockGuard, ignores_hangup};
 use kv_formats::jsonl::Object;
 use kv_types::KeyValue;
 use rustix::process::Signal;
@@ -125,7 +125,7 @@ async fn acquire(
         }
     };
     let acquired = lock.acquire_unless(cancelled, on_wait).await.map_err(|error| {
-        if args.etcd || error.kind() != kv_client_core::ErrorKind::Denied {
+        if args.etcd || error.kind() != kv_client::ErrorKind::Denied {
             return Failure::Write(error);
         }
         let hint = format!("{}; with --etcd, the lock's keys are under its own name", error.hint());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::time::Duration;
 
-use kv_client_core::{
+use kv_client::{
     Client, ErrorKind,
     internals::{Kind, queues},
 };

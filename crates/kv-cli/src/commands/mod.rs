@@ -50,7 +50,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_client_core::{
+use kv_client::{
     Client, ClientBuilder, ClusterStatus, Consistency, Error, NodeReport,
     internals::{Point, TlsFiles},
 };
@@ -258,7 +258,7 @@ fn consistency(stale: &Stale) -> Consistency {
 }
 
 fn prefix_range(prefix: Option<&Prefix>) -> KeyRange {
-    prefix.map_or_else(kv_client_core::all, Prefix::range)
+    prefix.map_or_else(kv_client::all, Prefix::range)
 }
 
 fn bounds_range(bounds: Bounds) -> Result<KeyRange, Failure> {

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use kv_client_core::{Client, Conditional, Consistency, Error};
+use kv_client::{Client, Conditional, Consistency, Error};
 use kv_formats::jsonl::{Fields, Object, item};
 use kv_types::{KeyRange, units::sanitize_json};
 use serde_json::Value;
@@ -294,7 +294,7 @@ fn parse_request(mut fields: Fields) -> Result<Request, String> {
             if limit == Some(0) {
                 return Err("\"limit\" must be greater than zero".to_owned());
             }
-            let range = fields.range()?.unwrap_or_else(kv_client_core::all);
+            let range = fields.range()?.unwrap_or_else(kv_client::all);
             Operation::Range { range, limit, revision: take_point(&mut fields, "revision")? }
         }
         other => {
@@ -343,7 +343,7 @@ mod tests {
         assert_eq!(request.operation, Operation::Get { key, revision: None });
         assert_eq!(request.consistency, Consistency::Stale { max_age: None });
         let (_, request) = parsed(r#"{"id":2,"op":"range","prefix":"a","limit":3}"#);
-        let range = kv_client_core::prefix("a");
+        let range = kv_client::prefix("a");
         assert_eq!(request.operation, Operation::Range { range, limit: Some(3), revision: None });
     }
 

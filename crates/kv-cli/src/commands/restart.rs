@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use kv_client_core::{Client, ClusterStatus};
+use kv_client::{Client, ClusterStatus};
 use kv_formats::jsonl::Object;
 use kv_types::health::Restart;
 use tokio::time::sleep;
@@ -133,7 +133,7 @@ fn listed(ids: &[String]) -> String {
 mod tests {
     use std::assert_matches;
 
-    use kv_client_core::internals::from_statuses;
+    use kv_client::internals::from_statuses;
     use kv_types::{NodeStatus, Role, StorageState};
 
     use super::*;

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use kv_client_core::{ClusterStatus, NodeReport, internals::Contact};
+use kv_client::{ClusterStatus, NodeReport, internals::Contact};
 use kv_formats::jsonl::Object;
 use kv_types::{
     NodeStatus, Role, StorageState,
@@ -68,11 +68,11 @@ pub(crate) async fn status(global: &Global, args: Status) -> Result<(), Failure>
 }
 
 /// Returns the cluster's status. If the nodes have refused the login, that is the error: they are not down.
-pub(super) async fn report(kv: &kv_client_core::Client) -> Result<ClusterStatus, Failure> {
+pub(super) async fn report(kv: &kv_client::Client) -> Result<ClusterStatus, Failure> {
     let status = kv.cluster().report().await;
     match kv.directory().incompatible() {
         Some(error)
-            if error.kind() == kv_client_core::ErrorKind::Denied && !status.anyone_answered() =>
+            if error.kind() == kv_client::ErrorKind::Denied && !status.anyone_answered() =>
         {
             Err(Failure::Read(error))
         }
@@ -82,7 +82,7 @@ pub(super) async fn report(kv: &kv_client_core::Client) -> Result<ClusterStatus,
 
 /// Reports again until `is_final` accepts a report, for as long as a member may take to catch up with `status`.
 pub(super) async fn await_catch_up(
-    kv: &kv_client_core::Client,
+    kv: &kv_client::Client,
     mut status: ClusterStatus,
     is_final: impl Fn(&ClusterStatus) -> bool,
 ) -> ClusterStatus {

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use kv_backup::continuous::Values;
-use kv_client_core::{
+use kv_client::{
     Client, Error, ErrorKind,
     transaction::{self as txn, Operation},
 };

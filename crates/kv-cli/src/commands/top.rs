@@ -5,7 +5,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use kv_client_core::{
+use kv_client::{
     Credentials, Effect, Error, ErrorKind,
     internals::{Transport, secret_withheld},
 };

@@ -3,7 +3,7 @@
 use std::io::{self, Read as _};
 use std::path::PathBuf;
 
-use kv_client_core::{
+use kv_client::{
     Client, all,
     internals::as_sent,
     transaction::{
@@ -431,7 +431,7 @@ fn json_operation(mut fields: Fields) -> Result<Operation, String> {
 
 #[cfg(test)]
 mod tests {
-    use kv_client_core::prefix;
+    use kv_client::prefix;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! `upgrade`: shows the nodes' releases, and raises the feature level to finish an upgrade.
 
 use futures::future::join_all;
-use kv_client_core::{
+use kv_client::{
     Client, ClusterStatus, NodeReport,
     internals::{first_release, node_summary},
 };
@@ -87,7 +87,7 @@ fn document(status: &ClusterStatus) -> Object {
 
 /// Returns the members that block the next level, with their reasons.
 pub(super) fn blockers(status: &ClusterStatus) -> Vec<Object> {
-    let blocker = |it: &kv_client_core::LevelBlocker| {
+    let blocker = |it: &kv_client::LevelBlocker| {
         Object::new().with("id", it.id).with("reason", it.reason.as_str())
     };
     status.level_blocked.iter().map(blocker).collect()

@@ -13,7 +13,7 @@ use std::{
 
 use etcd_wire::client::Channel;
 use futures::{FutureExt as _, future::join_all};
-use kv_client_core::{Client, ClientBuilder};
+use kv_client::{Client, ClientBuilder};
 use kv_net::{Connector, Io, tls::TlsConnector};
 use kv_node::parts::NodeParts;
 use kv_runtime::simulation::Process;

@@ -3,7 +3,7 @@
 use std::{cell::RefCell, error::Error};
 
 use futures::future::LocalBoxFuture;
-use kv_client_core::Client;
+use kv_client::Client;
 use kv_runtime::simulation;
 use kv_server::config::{OperationsConfig, ServerConfig, TlsConfig};
 

@@ -11,7 +11,7 @@ use etcd_wire::{
     },
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use kv_client_core::{Client, prefix};
+use kv_client::{Client, prefix};
 use kv_types::Resource;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -85,7 +85,7 @@ async fn probe(world: &World<'_>, node: u64) -> Result<(), CallError> {
 }
 
 /// Describes a lease that remains, or a limit whose usage differs from a scan.
-async fn usage(root: &Client) -> kv_client_core::Result<Option<String>> {
+async fn usage(root: &Client) -> kv_client::Result<Option<String>> {
     if let Some(lease) = root.leases().await?.first() {
         return Ok(Some(format!("{lease:?} does not expire")));
     }

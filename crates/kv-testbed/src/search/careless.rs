@@ -3,7 +3,7 @@
 use std::{future::poll_fn, task::Poll, time::Duration};
 
 use futures::{FutureExt as _, StreamExt as _, future::LocalBoxFuture};
-use kv_client_core::{Client, ErrorKind, Result, WatchEvent, only};
+use kv_client::{Client, ErrorKind, Result, WatchEvent, only};
 use tokio::time::timeout;
 
 use super::{

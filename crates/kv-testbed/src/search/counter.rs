@@ -2,7 +2,7 @@
 
 use std::{cell::RefCell, collections::BTreeSet, time::Duration};
 
-use kv_client_core::{Effect, ErrorKind};
+use kv_client::{Effect, ErrorKind};
 
 use super::world::World;
 

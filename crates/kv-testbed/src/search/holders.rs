@@ -7,7 +7,7 @@ use std::{
 };
 
 use etcd_wire::messages::{LockRequest, LockResponse};
-use kv_client_core::{Client, LockGuard};
+use kv_client::{Client, LockGuard};
 use tokio::time::{sleep, timeout};
 
 use super::{etcd::Etcd, leases::renew_through_etcd, locks::LOCK, world::World};

@@ -7,7 +7,7 @@ use etcd_wire::{
     messages::{LeaseKeepAliveResponse, LeaseRequest},
 };
 use futures::{StreamExt as _, stream};
-use kv_client_core::{Client, ErrorKind};
+use kv_client::{Client, ErrorKind};
 use kv_types::{Consistency, GetRequest, Response};
 use tokio::time::{Instant, sleep_until};
 
@@ -37,11 +37,7 @@ pub(super) async fn hold(world: &World<'_>) {
     }
 }
 
-async fn hold_one(
-    world: &World<'_>,
-    kv: &Client,
-    mut promised: Instant,
-) -> kv_client_core::Result<()> {
+async fn hold_one(world: &World<'_>, kv: &Client, mut promised: Instant) -> kv_client::Result<()> {
     let lease = kv.lease(TTL).await?.id();
     let is_deleted = attach_key(world, kv, lease).await?;
     while random().chance(800) && world.is_busy_after(TTL * 5 / 4).await {
@@ -78,7 +74,7 @@ pub(super) async fn keep(world: &World<'_>) {
         while world.is_busy_after(TTL / 4).await && !lease.is_lost() {
             assert!(!is_deleted(), "lease {} has expired unnoticed", lease.id());
         }
-        kv_client_core::Result::<_>::Ok(lease.is_lost())
+        kv_client::Result::<_>::Ok(lease.is_lost())
     };
     while world.is_busy_after(TTL / 4).await {
         match keep_one().await {
@@ -94,7 +90,7 @@ async fn attach_key<'a>(
     world: &'a World<'_>,
     kv: &Client,
     lease: u64,
-) -> kv_client_core::Result<impl Fn() -> bool + 'a> {
+) -> kv_client::Result<impl Fn() -> bool + 'a> {
     let key = format!("leased/{lease}");
     let revision = kv.put(&key, "").lease_id(lease).await?.revision;
     let get = GetRequest { key: key.into(), revision: None, consistency: Consistency::stale(None) };
@@ -108,7 +104,7 @@ async fn attach_key<'a>(
 }
 
 /// Returns whether the lease exists.
-async fn renew(world: &World<'_>, kv: &Client, lease: u64) -> kv_client_core::Result<bool> {
+async fn renew(world: &World<'_>, kv: &Client, lease: u64) -> kv_client::Result<bool> {
     if random().chance(500)
         && let Some(etcd) = Etcd::connect(world).await
     {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use etcd_wire::messages::{RangeRequest, RangeResponse};
-use kv_client_core::{
+use kv_client::{
     Client, Consistency, ErrorKind, Result,
     typed::{Cache, Codec},
 };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use etcd_wire::messages::{PutRequest, PutResponse, RangeRequest, RangeResponse};
-use kv_client_core::ErrorKind;
+use kv_client::ErrorKind;
 use tokio::time::Instant;
 
 use super::{

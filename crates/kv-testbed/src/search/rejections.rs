@@ -1,7 +1,7 @@
 //! [`Rejection`]: the errors that a request of the workload can deserve.
 
 use etcd_wire::client::CallError;
-use kv_client_core::ErrorKind;
+use kv_client::ErrorKind;
 use kv_sim::linearizability::UNCHECKED_PREFIX;
 use kv_types::{
     OrderedOperation, OrderedTransaction, Request, Transaction, TransactionOperation,

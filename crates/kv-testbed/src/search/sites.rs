@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_client_core::ErrorKind;
+use kv_client::ErrorKind;
 use tokio::time::sleep;
 
 use super::{

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, future::join_all};
-use kv_client_core::{
+use kv_client::{
     Client, WatchEvent,
     internals::{Takeovers as _, witnesses},
     prefix,

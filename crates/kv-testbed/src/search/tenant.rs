@@ -10,7 +10,7 @@ use etcd_wire::{
     },
 };
 use futures::{StreamExt as _, future::join_all, stream};
-use kv_client_core::{
+use kv_client::{
     Client, Permission, Relation, Secret, prefix,
     transaction::{each_of, put},
 };
@@ -34,7 +34,7 @@ const VALUE_BYTES: usize = 1_000;
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Adds the tenant's user, with limits of the kinds that the manual recommends.
-pub(super) async fn add(kv: &Client) -> kv_client_core::Result<()> {
+pub(super) async fn add(kv: &Client) -> kv_client::Result<()> {
     let access = kv.access();
     access.add_role(TENANT).await?;
     access.allow(TENANT, Permission::Read(prefix(KEYS.0))).await?;

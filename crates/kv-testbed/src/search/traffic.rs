@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use etcd_wire::messages::{PutRequest, PutResponse};
 use futures::future::join_all;
-use kv_client_core::{Client, Consistency, Effect};
+use kv_client::{Client, Consistency, Effect};
 use kv_sim::{
     history::{ClientId, Outcome, ShowRequest, normalize},
     workload::Workload,
@@ -124,7 +124,7 @@ async fn call_natively(world: &World<'_>, kv: &Client, request: &Request) -> Out
     })
 }
 
-async fn send(unscoped: &Client, request: Request) -> kv_client_core::Result<Response> {
+async fn send(unscoped: &Client, request: Request) -> kv_client::Result<Response> {
     let kv = unscoped.scoped(PREFIX);
     match request {
         // A scoped client refuses it.

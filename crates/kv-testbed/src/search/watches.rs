@@ -10,7 +10,7 @@ use etcd_wire::{
     },
 };
 use futures::{StreamExt as _, channel::mpsc};
-use kv_client_core::{ErrorKind, WatchEvent};
+use kv_client::{ErrorKind, WatchEvent};
 use kv_node::parts::NodeParts;
 use kv_types::{Change, KeyRange, only};
 use tokio::time::{Instant, sleep, timeout, timeout_at};

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use kv_client_core::{Client, ClientBuilder, Credentials, Permission, Secret, all};
+use kv_client::{Client, ClientBuilder, Credentials, Permission, Secret, all};
 use kv_runtime::{entropy, select};
 use kv_sim::{history::History, sim::random::Random};
 use kv_types::{Limit, LimitChange, Resource, Subject};
@@ -85,7 +85,7 @@ impl<'a> World<'a> {
         world
     }
 
-    async fn add_users_and_limits(&self) -> kv_client_core::Result<()> {
+    async fn add_users_and_limits(&self) -> kv_client::Result<()> {
         let (kv, access) = (self.cluster.client(), self.cluster.client().access());
         let limit = |subject: &Subject, resource, tight: u64| {
             let max = if self.plan.has_tight_limits && random().chance(500) {
@@ -108,7 +108,7 @@ impl<'a> World<'a> {
         access.add_role(USER).await?;
         access.allow(USER, Permission::Read(all())).await?;
         // Without access to all keys, the keys of a lease are checked too.
-        access.allow(USER, Permission::Write(kv_client_core::starting_at("a"))).await?;
+        access.allow(USER, Permission::Write(kv_client::starting_at("a"))).await?;
         for name in ["root", USER] {
             access.add_user(name, Secret::Key(KEY.to_owned())).await?;
             access.grant(name, name).await?;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, future::Future, time::Duration};
 
-use kv_client_core::{Client, Consistency, Effect, Error, Written};
+use kv_client::{Client, Consistency, Effect, Error, Written};
 use kv_types::{KeyValue, NodeStatus, Role};
 use raft_core::NodeId;
 use tokio::{task::JoinHandle, time::Instant};

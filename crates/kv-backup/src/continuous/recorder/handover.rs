@@ -1,6 +1,6 @@
 //! Continues a backup into the incarnation that has replaced its cluster.
 
-use kv_client_core::Client;
+use kv_client::Client;
 use kv_types::{Incarnation, IncarnationId, IncarnationOrigin};
 
 use super::{Observation, Recorder, Stop};

@@ -16,7 +16,7 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use kv_client_core::{
+use kv_client::{
     Client,
     internals::{FIRST_REVISION, bytes_text},
 };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Weak;
 
-use kv_client_core::{Client, all};
+use kv_client::{Client, all};
 use kv_types::{BackupReport, BackupStatus, Backups, IncarnationOrigin};
 use tokio::task::JoinSet;
 

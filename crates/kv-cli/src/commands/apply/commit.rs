@@ -1,6 +1,6 @@
 //! Writes a plan in one transaction, unless its keys have changed.
 
-use kv_client_core::{Client, Effect, Error, ErrorKind, transaction as txn};
+use kv_client::{Client, Effect, Error, ErrorKind, transaction as txn};
 use kv_types::{Compare, Relation, units::Warning};
 
 use super::plan::{Plan, SPLIT_HINT, Step};
@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn unknown_outcome_is_not_reported_as_a_refusal() {
         let error = Error::new(ErrorKind::Timeout, Effect::Unknown, "no response", "");
-        let error = explain(error, &Plan::empty(kv_client_core::all()));
+        let error = explain(error, &Plan::empty(kv_client::all()));
         assert!(error.hint().contains("safe to run the command again"), "{error:?}");
         assert_eq!(Failure::Write(error).exit_code(), 5);
     }

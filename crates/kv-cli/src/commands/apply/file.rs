@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
-use kv_client_core::KEY_BYTES_MAX;
+use kv_client::KEY_BYTES_MAX;
 use kv_formats::jsonl::lines::{self, Lines};
 use kv_types::units::counted;
 

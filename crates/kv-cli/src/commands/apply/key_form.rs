@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use futures::TryStreamExt as _;
-use kv_client_core::Client;
+use kv_client::Client;
 
 use super::file::Wanted;
 use crate::args::Apply;
@@ -25,7 +25,7 @@ pub(super) async fn check(kv: &Client, args: &Apply, wanted: &Wanted) -> Result<
     }
     // Those that would be created under the doubled prefix, and those that exist as written, but would be left behind.
     let (mut created, mut abandoned) = (doubtful.clone(), BTreeSet::new());
-    let mut stored = kv.range(kv_client_core::prefix(prefix.as_bytes())).keys_only().stream();
+    let mut stored = kv.range(kv_client::prefix(prefix.as_bytes())).keys_only().stream();
     while let Some(found) = stored.try_next().await.map_err(Failure::Read)? {
         if wanted.entries.contains_key(&found.key) {
             created.remove(&found.key[prefix.len()..]);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
-use kv_client_core::{Client, Effect, Error, ErrorKind};
+use kv_client::{Client, Effect, Error, ErrorKind};
 use kv_types::{KeyRange, KeyValue, lock_queue, units::counted};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -84,7 +84,7 @@ impl Plan {
         file: Wanted,
         mut preview: Preview<'_>,
     ) -> Result<Self, Failure> {
-        let range = kv_client_core::prefix(args.prefix.as_bytes());
+        let range = kv_client::prefix(args.prefix.as_bytes());
         let mut stored = kv.range(range.clone()).stream();
         let mut plan = Self { lists: file.lists(), ..Self::empty(range) };
         if !plan.lists.is_empty() {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kv_backup::continuous::{Destination, RecordOptions, record, record_once, time_text};
 use kv_backup::{BackupError, Slot};
-use kv_client_core::Client;
+use kv_client::Client;
 use kv_formats::jsonl::Object;
 use kv_types::{BackupMode, IncarnationId, IncarnationOrigin, units::Warning};
 use tokio::signal::unix::{SignalKind, signal};

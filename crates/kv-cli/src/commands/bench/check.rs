@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::StreamExt as _;
-use kv_client_core::{Client, Error};
+use kv_client::{Client, Error};
 
 use super::watchers::Seen;
 use super::worker::{Keys, Tally, write_of};

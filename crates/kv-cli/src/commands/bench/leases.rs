@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _};
-use kv_client_core::{Client, Error, Lease};
+use kv_client::{Client, Error, Lease};
 
 /// The TTL of a benchmark's leases, typical of service discovery.
 pub(super) const TTL: Duration = Duration::from_secs(10);

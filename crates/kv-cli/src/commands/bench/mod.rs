@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use hdrhistogram::Histogram;
-use kv_client_core::{Client, prefix};
+use kv_client::{Client, prefix};
 use kv_formats::jsonl::Object;
 
 use self::watchers::{Seen, Watchers};

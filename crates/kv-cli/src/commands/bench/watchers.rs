@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use futures::StreamExt as _;
 use hdrhistogram::Histogram;
-use kv_client_core::{Client, Effect, Error, ErrorKind, WatchEvent, prefix};
+use kv_client::{Client, Effect, Error, ErrorKind, WatchEvent, prefix};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;

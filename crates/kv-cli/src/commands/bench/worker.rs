@@ -6,7 +6,7 @@ use std::time::Instant;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::{StreamExt as _, TryStreamExt as _};
 use hdrhistogram::Histogram;
-use kv_client_core::{
+use kv_client::{
     Client, Effect, Error, ErrorKind, Lease, starting_at,
     transaction::{get, key, put},
 };

@@ -1,6 +1,6 @@
 //! The recent denials, each with the grant that would permit it.
 
-use kv_client_core::ClusterStatus;
+use kv_client::ClusterStatus;
 use kv_types::{ANONYMOUS, Denial, KeyRange, Lacking, METRICS, Permission, show_name};
 
 use super::Finding;
@@ -93,7 +93,7 @@ fn command(name: &str, arguments: &[&str]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use kv_client_core::{all, between, only, prefix};
+    use kv_client::{all, between, only, prefix};
 
     use super::*;
 

@@ -6,7 +6,7 @@ mod text;
 use std::ffi::OsString;
 
 use bytes::Bytes;
-use kv_client_core::Conditional;
+use kv_client::Conditional;
 
 use self::draft::Draft;
 use super::{bytes, client};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use kv_client_core::{Client, all};
+use kv_client::{Client, all};
 use kv_types::{KeyRange, KeyValue};
 
 use super::source::Source;

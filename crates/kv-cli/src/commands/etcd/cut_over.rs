@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use etcd_wire::messages::AlarmAction;
 use futures::FutureExt as _;
 use kv_backup::snapshot::counts;
-use kv_client_core::{Client, Effect, Error, ErrorKind};
+use kv_client::{Client, Effect, Error, ErrorKind};
 use kv_types::units::Warning;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Child;

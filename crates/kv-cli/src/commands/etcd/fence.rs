@@ -13,7 +13,7 @@ use etcd_wire::{
     fence,
     messages::{AlarmAction, AlarmMember},
 };
-use kv_client_core::{Client, ErrorKind};
+use kv_client::{Client, ErrorKind};
 use kv_types::{
     AccessBackup, AccessChange, IMPORT_MARKER, Redacted, RestoreMode, STANDBY_MARKER, UserBackup,
     WriteOperation,

@@ -2,7 +2,7 @@
 //!
 //! The marker is an empty role. Unlike the key that marks a restore, it takes up no revision and leaves no trace in the history.
 
-use kv_client_core::{Client, ErrorKind};
+use kv_client::{Client, ErrorKind};
 use kv_types::{IMPORT_MARKER, RestoreMode, STANDBY_MARKER};
 
 use crate::{commands::snapshot::AccessRestore, failure::Failure, output::narrate};

@@ -23,7 +23,7 @@ use std::{path::PathBuf, time::Duration};
 use etcd_wire::messages::AlarmAction;
 use futures::future::OptionFuture;
 use kv_backup::snapshot::Input;
-use kv_client_core::{
+use kv_client::{
     Client,
     internals::{Copy, FIRST_REVISION, HOLD_TTL},
 };

@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 use aws_lc_rs::pbkdf2;
 use etcd_wire::messages::AuthenticateRequest;
-use kv_client_core::{Client, Credentials};
+use kv_client::{Client, Credentials};
 
 use super::source::Source;
 use crate::args::FromEtcd;

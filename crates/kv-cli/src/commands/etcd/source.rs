@@ -19,7 +19,7 @@ use etcd_wire::{
     metrics::Metrics,
 };
 use futures::{StreamExt as _, stream};
-use kv_client_core::{
+use kv_client::{
     Effect, Error, ErrorKind,
     internals::{Transport, secret_withheld},
 };

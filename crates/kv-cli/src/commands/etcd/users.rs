@@ -2,7 +2,7 @@
 
 use etcd_wire::auth::Converted;
 use kv_backup::snapshot::SavedAccess;
-use kv_client_core::{Client, Credentials, ErrorKind};
+use kv_client::{Client, Credentials, ErrorKind};
 use kv_types::{AccessBackup, IMPORT_MARKER, RESTORE_USER, show_name, units::Warning};
 
 use super::database::{self, Verified};

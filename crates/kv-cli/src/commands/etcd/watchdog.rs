@@ -4,7 +4,7 @@ use std::io::{self, Read as _};
 use std::process::Stdio;
 use std::time::Duration;
 
-use kv_client_core::Client;
+use kv_client::Client;
 use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, Command};
 use tokio::time::timeout;

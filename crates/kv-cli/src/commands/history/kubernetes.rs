@@ -1,6 +1,6 @@
 //! `revert --namespace` and `--crd`: finds the revisions in which Kubernetes has deleted an object and its contents.
 
-use kv_client_core::only;
+use kv_client::only;
 use kv_formats::kubernetes::{DEFAULT_ROOT, Deletion, is_being_deleted};
 use kv_types::Change;
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_backup::{continuous::Values, lease_ttls};
-use kv_client_core::{Client, ErrorKind, Stamp, transaction as txn};
+use kv_client::{Client, ErrorKind, Stamp, transaction as txn};
 use kv_formats::kubernetes::is_being_deleted;
 use kv_types::{
     Change, KeyValue,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kv_backup::lease_ttls;
-use kv_client_core::{Client, only};
+use kv_client::{Client, only};
 use kv_types::Change;
 use kv_types::revert::{self, Verdict};
 

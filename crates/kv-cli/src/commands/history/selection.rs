@@ -3,7 +3,7 @@
 use std::{ffi::OsStr, future::ready, os::unix::ffi::OsStrExt as _, sync::Once};
 
 use futures::TryStreamExt as _;
-use kv_client_core::{Client, Stamp, all, only, prefix};
+use kv_client::{Client, Stamp, all, only, prefix};
 use kv_formats::kubernetes::Deletion;
 use kv_types::{KeyRange, units::Warning};
 use wildmatch::WildMatch;

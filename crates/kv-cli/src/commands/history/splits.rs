@@ -1,7 +1,7 @@
 //! Finds the transactions that a revert would undo only in part, which leaves a state that never existed.
 
 use bytes::Bytes;
-use kv_client_core::ErrorKind;
+use kv_client::ErrorKind;
 use kv_types::{Change, KeyRange, units::counted};
 
 use super::source::{History, Stamps};
@@ -113,7 +113,7 @@ fn enclosing(range: &KeyRange) -> impl Iterator<Item = KeyRange> {
 
 #[cfg(test)]
 mod tests {
-    use kv_client_core::{Effect, Error, only};
+    use kv_client::{Effect, Error, only};
 
     use super::*;
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_backup::continuous::Values;
-use kv_client_core::{Client, ErrorKind};
+use kv_client::{Client, ErrorKind};
 use kv_formats::kubernetes::is_object;
 use kv_types::{KeyRange, KeyValue};
 

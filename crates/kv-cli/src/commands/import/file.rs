@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::executor::block_on;
-use kv_client_core::Client;
+use kv_client::Client;
 use kv_formats::{
     jsonl::lines::{self, Lines},
     kubernetes::Writer,

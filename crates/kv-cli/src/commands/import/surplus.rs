@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_client_core::Client;
+use kv_client::Client;
 use kv_types::units::counted;
 use tokio::runtime::Handle;
 

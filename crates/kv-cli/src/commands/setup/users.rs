@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kv_client_core::{Client, Credentials, ErrorKind};
+use kv_client::{Client, Credentials, ErrorKind};
 use kv_types::{
     AccessChange, AccessReport, METRICS, ROOT, Secret, UserReport, WriteOperation, show_name,
 };
@@ -49,7 +49,7 @@ async fn has_secret(global: &Global, user: &str, secret: &Secret) -> Result<bool
     }
 }
 
-async fn take(kv: &Client, steps: Vec<Step>) -> kv_client_core::Result<()> {
+async fn take(kv: &Client, steps: Vec<Step>) -> kv_client::Result<()> {
     for (change, words) in steps {
         kv.write(WriteOperation::Access(change), None).await?;
         narrate(&words);

@@ -21,7 +21,7 @@ use kv_backup::continuous::{Restores, time_text};
 use kv_backup::snapshot::{
     BATCH_KEYS, Batches, Checksum, Head, Input, Reader, Record, Totals, Verified, read_all,
 };
-use kv_client_core::{
+use kv_client::{
     Client, ErrorKind, Lease, all, between, starting_at,
     transaction::{Operation, delete, delete_range, each_of, key, put},
 };
@@ -307,7 +307,7 @@ impl RestoreJob {
     }
 
     /// Grants a lease, and keeps it alive. One that lasts longer than a year needs an id of the client's choice.
-    async fn grant(&self, ttl: Duration) -> kv_client_core::Result<Lease> {
+    async fn grant(&self, ttl: Duration) -> kv_client::Result<Lease> {
         let grant = self.kv.lease(ttl).keep_alive();
         if ttl <= Duration::from_millis(TTL_MS_MAX) {
             return grant.await;

@@ -3,7 +3,7 @@
 //! They are checked before the first key is written, and applied after the last, so that no client sees a part of the keys.
 
 use kv_backup::snapshot::{SavedAccess, counts};
-use kv_client_core::{
+use kv_client::{
     Client, Effect, Error, ErrorKind,
     internals::{LOGIN_HINT, mismatch},
 };

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use kv_client_core::{Client, Credentials, ErrorKind};
+use kv_client::{Client, Credentials, ErrorKind};
 use kv_net::tls::is_loopback;
 use kv_types::{
     RESTORE_MARKER, RESTORE_USER, ROOT, Secret, reported_settings::AUTH_REQUIRED, show_name,
@@ -123,7 +123,7 @@ impl Guard {
         patient_client(&own, patience)
     }
 
-    async fn log_in(&self, global: &Global) -> kv_client_core::Result<Global> {
+    async fn log_in(&self, global: &Global) -> kv_client::Result<Global> {
         let own = || Global {
             credentials: Some(Credentials::password(RESTORE_USER, &self.secret)),
             // The secret reveals no more than the keys, which take the same way.

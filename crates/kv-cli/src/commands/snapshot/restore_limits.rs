@@ -1,6 +1,6 @@
 //! Restores the limits on prefixes and users. They follow the keys, because a prefix may have held more than its limit permits.
 
-use kv_client_core::{Client, Error, ErrorKind};
+use kv_client::{Client, Error, ErrorKind};
 use kv_types::{
     Limit, LimitChange,
     units::{Warning, counted},

@@ -13,7 +13,7 @@ use std::{
 };
 
 use futures::TryStreamExt as _;
-use kv_client_core::Client;
+use kv_client::Client;
 use kv_formats::jsonl::lines::is_standard;
 use kv_types::BackupMode;
 use tempfile::NamedTempFile;

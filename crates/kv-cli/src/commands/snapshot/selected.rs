@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use kv_backup::snapshot::{Batch, Batches, Head, Input, Reader, Totals};
-use kv_client_core::{Client, ErrorKind, only, transaction::key};
+use kv_client::{Client, ErrorKind, only, transaction::key};
 use kv_formats::{
     jsonl::Object,
     kubernetes::{Writer, is_object},

@@ -7,7 +7,7 @@ use kv_backup::{
     continuous::{self, Destination, time_text},
     snapshot::{SavedAccess, access_changes},
 };
-use kv_client_core::{
+use kv_client::{
     Client, ErrorKind,
     internals::{Takeovers as _, witnesses},
 };

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use kv_client_core::{
+use kv_client::{
     Client, ClusterStatus,
     internals::{Takeovers as _, witnesses},
 };

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::mem;
 
 use bytes::Bytes;
-use kv_client_core::KEY_BYTES_MAX;
+use kv_client::KEY_BYTES_MAX;
 use kv_types::units::Warning;
 use serde::de::IgnoredAny;
 use xxhash_rust::xxh3::xxh3_128;
