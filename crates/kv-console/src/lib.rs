@@ -10,7 +10,6 @@ mod assets;
 mod body;
 pub mod credentials;
 mod guard;
-mod legacy;
 mod overview;
 mod query;
 pub mod response;
@@ -18,17 +17,17 @@ pub mod response;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use hyper::{Request, StatusCode};
+use hyper::Request;
 use kv_net::{Connector, IncomingBody};
 use kv_service::{Charge, ConnInfo, Operation, RequestContext, Service};
 use kv_state::access::Need;
 use kv_types::Fault;
 use serde::Serialize;
 
-use self::{overview::Overview, query::Query};
+use self::overview::Overview;
 use crate::{
     credentials::{authenticate, error_response},
-    response::{HttpResponse, TEXT, reply},
+    response::HttpResponse,
 };
 
 pub use self::{api::allows_method, guard::refuse_other_origin};
@@ -67,12 +66,10 @@ impl Console {
         let mut response = match request.uri().path() {
             // The static files need no login: they contain the login form.
             "/" => refuse_host().unwrap_or_else(assets::page),
-            "/node.json" | "/cluster.json" | "/keys.json" | "/history.json" => {
-                match refuse_host() {
-                    Some(refused) => refused,
-                    None => self.data(request, conn).await,
-                }
-            }
+            "/node.json" | "/cluster.json" => match refuse_host() {
+                Some(refused) => refused,
+                None => self.data(request, conn).await,
+            },
             path if path.starts_with(api::ROOT) => {
                 match refuse_host().or_else(|| refuse_other_origin(&request)) {
                     Some(refused) => refused,
@@ -94,36 +91,21 @@ impl Console {
         if request.uri().path().starts_with(api::ROOT) {
             return api::handle(&self.service, &ctx, request).await;
         }
-        let report = self.report(&ctx, request.uri().path(), Query::of(request.uri())).await;
+        let report = self.report(&ctx, request.uri().path()).await;
         report.unwrap_or_else(|error| error_response(&ctx, &error))
     }
 
     /// Serves the routes that end in `.json`, which programs may rely on.
-    async fn report(
-        &self,
-        ctx: &RequestContext,
-        path: &str,
-        query: Query<'_>,
-    ) -> Result<HttpResponse, Fault> {
+    async fn report(&self, ctx: &RequestContext, path: &str) -> Result<HttpResponse, Fault> {
         let service = &self.service;
-        let bytes = |name| hex::decode(query.raw(name).unwrap_or_default()).ok();
-        match (path, bytes("prefix").zip(bytes("from")), bytes("key")) {
-            ("/node.json", ..) => json(service, ctx, &service.summary(ctx).await?),
-            ("/cluster.json", ..) => {
-                service.authorize(ctx, Operation::Admin, "status", Need::Operate)?;
-                let cluster = self.overview.get().await;
-                match service.may_read_all(ctx) {
-                    true => json(service, ctx, &*cluster),
-                    false => json(service, ctx, &cluster.without_keys()),
-                }
-            }
-            ("/keys.json", Some((prefix, from)), _) => {
-                json(service, ctx, &legacy::list(service, ctx, &prefix, &from).await?)
-            }
-            ("/history.json", _, Some(key)) => {
-                json(service, ctx, &legacy::history(service, ctx, &key).await?)
-            }
-            _ => Ok(reply(StatusCode::BAD_REQUEST, TEXT, "keys are given as hexadecimal digits\n")),
+        if path == "/node.json" {
+            return json(service, ctx, &service.summary(ctx).await?);
+        }
+        service.authorize(ctx, Operation::Admin, "status", Need::Operate)?;
+        let cluster = self.overview.get().await;
+        match service.may_read_all(ctx) {
+            true => json(service, ctx, &*cluster),
+            false => json(service, ctx, &cluster.without_keys()),
         }
     }
 }

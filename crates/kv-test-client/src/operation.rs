@@ -33,7 +33,7 @@ impl FrontEnd {
         match self {
             Self::Native => !matches!(op, Op::LeaseKeys(_)),
             Self::Grpc | Self::Json => true,
-            Self::Console => matches!(op, Op::Range(_) | Op::Watch(_) | Op::Login { .. }),
+            Self::Console => matches!(op, Op::Range(_) | Op::Login { .. }),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{fmt::Write as _, sync::Arc};
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use etcd_wire::{
     client::Channel,
@@ -277,16 +278,13 @@ impl Session {
     }
 
     async fn run_console(&self, op: Op<'_>) -> Outcome {
-        let (route, key, list, pointer) = match op {
-            Op::Range(keys) => ("keys.json?prefix", keys, "keys", "/key"),
-            Op::Watch(key) => ("history.json?key", key, "changes", "/now/key"),
-            _ => unreachable!("handled by `run`"),
-        };
-        let mut request = format!("GET /{route}=");
-        key.bytes().for_each(|byte| write!(request, "{byte:02x}").unwrap());
+        let Op::Range(prefix) = op else { unreachable!("handled by `run`") };
+        let mut request = "GET /api/keys?prefix=".to_owned();
+        prefix.bytes().for_each(|byte| write!(request, "%{byte:02x}").unwrap());
         let page: Value = serde_json::from_str(&self.console(&request, "").await?.1).unwrap();
-        let keys = page[list].as_array().unwrap().iter().map(|it| it.pointer(pointer).unwrap());
-        Ok(keys.map(|key| key.as_str().unwrap().to_owned()).collect())
+        let key =
+            |item: &Value| BASE64_STANDARD.decode(item["key"].as_str().unwrap()).unwrap().into();
+        Ok(texts(page["keys"].as_array().unwrap().iter().map(key).collect::<Vec<Bytes>>()))
     }
 
     /// Calls a method whose response matters only for its status.
@@ -338,7 +336,7 @@ impl Session {
         let text = response.text().await;
         match response.status {
             200 => Ok((response.head, text)),
-            400 => Err(Rejection::Invalid),
+            400 | 413 => Err(Rejection::Invalid),
             401 => Err(Rejection::Unauthenticated),
             403 => Err(Rejection::Denied),
             429 => Err(Rejection::Throttled),
