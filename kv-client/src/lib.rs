@@ -320,7 +320,6 @@ mod fake_status;
 mod import;
 mod kv;
 mod net;
-mod platform;
 #[cfg(feature = "typed")]
 pub mod typed;
 
@@ -348,8 +347,6 @@ pub use kv::stm::Attempt;
 pub use kv::watch::{Watch, WatchEvent, WatchStream};
 pub use kv::{operation, transaction};
 pub use net::credentials::Credentials;
-#[doc(hidden)]
-pub use platform::ignores_hangup;
 
 // Wire types that are part of the API. Rustdoc appends each type's own documentation to the text here.
 

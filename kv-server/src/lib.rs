@@ -12,9 +12,6 @@ pub mod config;
 #[cfg(feature = "embed")]
 #[expect(clippy::disallowed_methods, reason = "it runs on real threads")]
 mod embed;
-#[cfg(feature = "testing")]
-#[doc(hidden)]
-pub mod require;
 pub mod server;
 #[cfg(feature = "testing")]
 pub mod testing;

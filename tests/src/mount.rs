@@ -6,7 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use kv_server::require;
+use kv_test_client::require;
 
 /// A tmpfs that is unmounted on drop.
 #[derive(Debug)]

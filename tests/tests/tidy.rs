@@ -38,10 +38,11 @@ const ARROWS: [(&str, &[&str]); 29] = [
     ("raft-rpc", &["kv-net", "kv-runtime", "kv-types", "raft-core"]),
     ("kv-client", &["kv-net", "kv-runtime", "kv-types", "raft-core", "raft-rpc"]),
     ("crates/kv-formats", &["kv-types"]),
-    ("crates/kv-backup", &["kv-client", "kv-formats", "kv-types"]),
+    ("crates/kv-backup", &["kv-runtime", "kv-client", "kv-formats", "kv-types"]),
     (
         "crates/kv-cli",
         &[
+            "kv-runtime",
             "etcd-wire",
             "kv-backup",
             "kv-client",
@@ -185,6 +186,7 @@ const ARROWS: [(&str, &[&str]); 29] = [
             "kv-server",
             "kv-sim",
             "kv-state",
+            "kv-test-client",
             "kv-types",
             "lsm-store",
             "raft-core",

@@ -6,6 +6,7 @@
 //!
 //! This crate is internal, and its API may change in any release.
 
+mod platform;
 #[cfg(feature = "threads")]
 mod runtime;
 #[cfg(feature = "simulation")]
@@ -19,6 +20,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+pub use platform::ignores_hangup;
 #[cfg(feature = "threads")]
 pub use runtime::Runtime;
 pub use task::{block_on, scheduled, spawn, spawn_blocking, spawn_in, spawn_on};

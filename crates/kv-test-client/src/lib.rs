@@ -8,6 +8,7 @@
 pub mod console;
 mod http;
 mod operation;
+pub mod require;
 mod session;
 pub mod strict;
 mod users;

@@ -8,7 +8,7 @@ use std::{
     thread,
 };
 
-use kv_client::ignores_hangup;
+use kv_runtime::ignores_hangup;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     sync::oneshot,

@@ -6,8 +6,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use kv_server::require;
-use kv_test_client::in_time;
+use kv_test_client::{in_time, require};
 use kv_testbed::{Setup, peer_addr, until};
 use raft_rpc::Io;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};

@@ -19,7 +19,8 @@ mod terminal;
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
-use kv_server::{require, testing::TestCluster};
+use kv_server::testing::TestCluster;
+use kv_test_client::require;
 use snapbox::{Assert, Data, Redactions, data::DataFormat};
 use tests::{process::Programs, programs};
 use tokio::sync::Semaphore;

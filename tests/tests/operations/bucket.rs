@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use kv_server::require;
+use kv_test_client::require;
 use lsm_store::rng::SplitMix64;
 use tempfile::TempDir;
 use tests::{

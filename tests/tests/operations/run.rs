@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_server::require;
+use kv_test_client::require;
 use tempfile::TempDir;
 use tests::{process::Programs, programs, releases::V0_7_0, shim};
 

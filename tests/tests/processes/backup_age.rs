@@ -7,7 +7,7 @@ use tests::cluster::{WAIT_LIMIT, wait_until};
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcdctl"]
 async fn backup_age_is_a_metric_and_a_finding() {
-    let etcdctl = kv_server::require::program("etcdctl", "etcd-client");
+    let etcdctl = kv_test_client::require::program("etcdctl", "etcd-client");
     let mut cluster = tests::cluster::Cluster::started(tests::programs!(), 1).await;
     let (kv, ids) = (cluster.client().await, cluster.ids());
     kv.cluster().finish_upgrade().await.unwrap();

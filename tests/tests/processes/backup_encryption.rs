@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use kv_server::require;
+use kv_test_client::require;
 use tests::{cluster::Cluster, keys, programs};
 
 use crate::backup::{LIST_ACCESS, assert_contains, assert_protected, protected, shell, wipe};

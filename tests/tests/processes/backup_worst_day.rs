@@ -7,7 +7,7 @@ use std::{
     thread,
 };
 
-use kv_server::require;
+use kv_test_client::require;
 use tests::{cluster::Cluster, programs};
 
 use crate::{

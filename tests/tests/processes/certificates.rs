@@ -14,7 +14,7 @@ use kv_client::{
     Client,
     tls::{Identity, TlsConnector},
 };
-use kv_server::require;
+use kv_test_client::require;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node},
     process::{Process, run, wait_for},

@@ -2,7 +2,7 @@
 
 use std::{path::Path, process::Command};
 
-use kv_server::require;
+use kv_test_client::require;
 use tests::{programs, releases::V0_7_0};
 
 use crate::tls::words;

@@ -2,8 +2,7 @@
 
 use std::{path::Path, process::Stdio};
 
-use kv_server::require;
-use kv_test_client::HttpResponse;
+use kv_test_client::{HttpResponse, require};
 use raft_rpc::TcpConnector;
 use serde_json::{Value, json};
 use tests::{

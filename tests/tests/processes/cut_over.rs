@@ -14,7 +14,7 @@ use etcd_wire::{
     client::Channel,
     messages::{PutRequest, PutResponse},
 };
-use kv_server::require;
+use kv_test_client::require;
 use rustix::process::Signal;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, free_ports, node, wait_until},

@@ -4,8 +4,7 @@ use std::{ffi::OsStr, io, net::SocketAddr, process::Command, sync::Arc, time::Du
 
 use futures::future::BoxFuture;
 use kv_client::Client;
-use kv_server::require;
-use kv_test_client::{FrontEnd, Op};
+use kv_test_client::{FrontEnd, Op, require};
 use raft_rpc::{Connector, Io, tcp_io};
 use rustix::process::Signal;
 use tests::{

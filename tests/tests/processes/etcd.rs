@@ -5,7 +5,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use kv_server::require;
+use kv_test_client::require;
 use tests::{
     cluster::{Cluster, node},
     programs,

@@ -1,8 +1,10 @@
 //! The users of strict mode in `kvctl` and in etcd.
 
 use etcd_wire::client::Channel;
-use kv_server::require;
-use kv_test_client::strict::{APP, DENIED, PASSWORD, enable_users, put};
+use kv_test_client::{
+    require,
+    strict::{APP, DENIED, PASSWORD, enable_users, put},
+};
 use tests::{
     cluster::{Cluster, free_ports, node},
     programs,

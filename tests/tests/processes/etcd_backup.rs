@@ -3,7 +3,7 @@
 use std::fs;
 
 use etcd_wire::client::Channel;
-use kv_server::require;
+use kv_test_client::require;
 use tests::{
     cluster::{Cluster, free_ports, node},
     programs,

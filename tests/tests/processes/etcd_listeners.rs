@@ -7,7 +7,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use kv_server::require;
+use kv_test_client::require;
 use raft_rpc::tls::{Authority, Holder};
 use tempfile::TempDir;
 use tests::{

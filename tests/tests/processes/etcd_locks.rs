@@ -3,7 +3,7 @@
 use std::{path::Path, process::Stdio, time::Duration};
 
 use kv_client::{Client, ErrorKind, Permission, Secret, prefix};
-use kv_server::require;
+use kv_test_client::require;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     process::{Process, wait_for},

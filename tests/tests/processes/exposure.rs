@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use kv_server::require;
+use kv_test_client::require;
 use tests::programs;
 
 use crate::tls::words;

@@ -20,7 +20,7 @@ use etcd_wire::{
     },
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use kv_server::require;
+use kv_test_client::require;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, free_ports, node, wait_until},
     process::{Process, run},

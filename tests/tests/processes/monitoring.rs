@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures::future::try_join_all;
-use kv_server::require;
+use kv_test_client::require;
 use rustix::fs::OFlags;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, free_ports, node, wait_until},

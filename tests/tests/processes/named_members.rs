@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use kv_server::require;
+use kv_test_client::require;
 use raft_core::NodeId;
 use raft_rpc::tls::Authority;
 use serde_json::Value;

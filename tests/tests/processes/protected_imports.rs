@@ -1,6 +1,6 @@
 //! The keys of an etcd that requires logins are never open in their copy. Requires `etcd` and `etcdctl` in `PATH`.
 
-use kv_server::require;
+use kv_test_client::require;
 use tests::{
     cluster::{Cluster, free_ports, node},
     process::Process,

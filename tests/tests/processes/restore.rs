@@ -6,7 +6,7 @@ use futures::StreamExt as _;
 use kv_client::{
     Client, Conditional, ErrorKind, KeyValue, WatchEvent, all, prefix, transaction::put,
 };
-use kv_server::require;
+use kv_test_client::require;
 use serde_json::Value;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node, wait_until},

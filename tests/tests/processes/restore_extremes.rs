@@ -11,7 +11,7 @@ use etcd_wire::{
     },
 };
 use kv_client::{Client, KEY_BYTES_MAX, Permission, Secret, prefix};
-use kv_server::require;
+use kv_test_client::require;
 use lsm_store::rng::SplitMix64;
 use tests::{
     cluster::{Cluster, Mode, N1},

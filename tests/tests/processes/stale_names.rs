@@ -7,7 +7,7 @@ use std::{
     path::PathBuf,
 };
 
-use kv_server::require;
+use kv_test_client::require;
 use raft_core::NodeId;
 use tests::{
     cluster::{Cluster, N1, N2, N3, N4},

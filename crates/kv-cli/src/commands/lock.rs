@@ -14,8 +14,9 @@ use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use kv_client::{LockGuard, ignores_hangup};
+use kv_client::LockGuard;
 use kv_formats::jsonl::Object;
+use kv_runtime::ignores_hangup;
 use kv_types::KeyValue;
 use rustix::process::Signal;
 use serde_json::Value;

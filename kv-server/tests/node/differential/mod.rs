@@ -20,8 +20,9 @@ use std::{
 use bytes::Bytes;
 use etcd_wire::{client::Channel, messages::*};
 use futures::{StreamExt as _, stream};
-use kv_server::{require, testing::TestCluster};
+use kv_server::testing::TestCluster;
 use kv_state::matches;
+use kv_test_client::require;
 use kv_types::KeyRange;
 use prost::Message;
 use tempfile::TempDir;

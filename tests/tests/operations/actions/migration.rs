@@ -8,7 +8,7 @@ use std::{
 };
 
 use etcd_wire::messages::ResponseHeader;
-use kv_server::require;
+use kv_test_client::require;
 use serde_json::Value;
 use tests::process::{self, Process};
 

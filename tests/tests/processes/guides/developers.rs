@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, process::Command};
 
-use kv_server::require;
+use kv_test_client::require;
 
 use super::{console, follow, page, read, section};
 

@@ -24,7 +24,7 @@ mod markdown;
 mod production;
 mod session;
 
-use kv_server::require;
+use kv_test_client::require;
 
 use self::markdown::{Step, steps};
 

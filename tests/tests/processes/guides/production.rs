@@ -1,6 +1,6 @@
 //! Follows `docs/start/production.md`, and the manual's procedures on the cluster that it builds, on simulated machines.
 
-use kv_server::require;
+use kv_test_client::require;
 
 use super::{Step, console, follow, page, section_text, steps};
 

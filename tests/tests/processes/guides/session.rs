@@ -9,7 +9,7 @@ use std::{
     process::{Child, Command},
 };
 
-use kv_server::require;
+use kv_test_client::require;
 use regex::Regex;
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use tests::{process::Programs, programs};

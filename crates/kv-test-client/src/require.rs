@@ -1,4 +1,4 @@
-//! Prerequisites of this workspace's second tier of tests: external programs and privileges. Not part of the public API.
+//! Prerequisites of this workspace's second tier of tests: external programs and privileges.
 //!
 //! Such a test is marked `#[ignore = "needs …"]`, and `tests/extended` runs it. It fails if a prerequisite is missing.
 

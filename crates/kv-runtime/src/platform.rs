@@ -1,16 +1,9 @@
-//! The non-portable system calls of `kvctl` and `kv-server`, with the fallbacks for other
-//! systems. The client library itself uses none of it.
+//! The calls that differ between operating systems.
 
 use std::fs;
 use std::process::{Command, Stdio};
 
 /// Returns whether this process ignores SIGHUP, as it does under `nohup`. Installing a handler would undo that.
-///
-/// This is shared with `kv-server`, and not a stable interface.
-///
-/// ```
-/// let needs_handler = !kv_client::ignores_hangup();
-/// ```
 #[must_use]
 pub fn ignores_hangup() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
