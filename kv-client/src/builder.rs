@@ -205,8 +205,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Names `kvctl` instead of this library in messages about releases.
-    #[doc(hidden)]
+    /// Names `kvctl` instead of this library in messages about releases. For [tools](crate::tools).
     pub fn for_kvctl(mut self) -> Self {
         self.program = "kvctl";
         self

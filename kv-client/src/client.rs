@@ -224,7 +224,7 @@ impl Client {
     }
 
     /// Returns a client whose ranges and [`changes`](Self::changes) also see the compacted history that backups hold.
-    #[doc(hidden)]
+    /// For [tools](crate::tools).
     #[must_use]
     pub fn with_held_history(&self) -> Self {
         Self { reads_held: true, ..self.unscoped() }
@@ -445,7 +445,10 @@ impl Client {
         Cluster::new(self.clone())
     }
 
-    #[doc(hidden)]
+    /// Sends a write exactly once, within the scope of this client. For [tools](crate::tools).
+    ///
+    /// # Errors
+    /// The request fails, or the user lacks the permission.
     pub async fn write(
         &self,
         operation: WriteOperation,
@@ -571,7 +574,10 @@ impl Client {
     }
 
     /// Long-polls for changes, as [`wait_for`](Self::wait_for) does. Identical concurrent requests share one response.
-    #[doc(hidden)]
+    /// For [tools](crate::tools).
+    ///
+    /// # Errors
+    /// The request fails, or the user lacks the permission.
     pub async fn changes(&self, watch: WatchRequest, quiet: Duration) -> Result<Response> {
         self.poll_changes(watch, quiet, false).await
     }
@@ -603,8 +609,10 @@ impl Client {
         Arc::clone(&self.inner.leases)
     }
 
-    /// Sends an admin request.
-    #[doc(hidden)]
+    /// Sends an admin request. For [tools](crate::tools).
+    ///
+    /// # Errors
+    /// The request fails, or the user lacks the permission.
     pub async fn administer(&self, request: AdminRequest) -> Result<Response> {
         let inner = &*self.inner;
         let request = self.scope.apply(request)?;
@@ -612,8 +620,10 @@ impl Client {
         self.scope.strip(response, Effect::None)
     }
 
-    /// Sends an operator's request, which needs a node of release 0.6.0. The scope does not apply to it.
-    #[doc(hidden)]
+    /// Sends an operator's request. The scope does not apply to it. For [tools](crate::tools).
+    ///
+    /// # Errors
+    /// The request fails, or the user lacks the permission.
     pub async fn manage(
         &self,
         request: kv_types::ManageRequest,
@@ -626,7 +636,7 @@ impl Client {
         self.cluster().wait_for_any(self.inner.settings.timeout).await
     }
 
-    #[doc(hidden)]
+    /// Returns the endpoints, and what is known about them. For [tools](crate::tools).
     pub fn directory(&self) -> &Directory {
         &self.inner.directory
     }

@@ -300,7 +300,7 @@ impl Error {
         &self.inner.hint
     }
 
-    #[doc(hidden)]
+    /// Creates an error. For [tools](crate::tools).
     pub fn new(
         kind: ErrorKind,
         effect: Effect,
@@ -320,8 +320,7 @@ impl Error {
         }
     }
 
-    /// Replaces the hint with one that fits the caller.
-    #[doc(hidden)]
+    /// Replaces the hint with one that fits the caller. For [tools](crate::tools).
     pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.inner.hint = hint.into();
         self

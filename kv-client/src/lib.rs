@@ -316,7 +316,6 @@ mod fake;
 #[cfg(test)]
 #[path = "../tests/fake/status.rs"]
 mod fake_status;
-#[doc(hidden)]
 mod import;
 mod kv;
 mod net;
@@ -334,8 +333,6 @@ pub use client::Client;
 pub use coordination::lease::{Grant, Lease};
 pub use coordination::lock::{Holder, Lock, LockGuard};
 pub use error::{Effect, Error, ErrorKind, Result};
-#[doc(hidden)]
-pub use import::import_once;
 pub use kv::consistency::Consistency;
 pub use kv::history::Stamp;
 pub use kv::keys::{
@@ -448,9 +445,10 @@ pub use kv_net::tls;
 #[doc(inline)]
 pub use kv_net::{Connector, Io, TcpConnector};
 
-/// The internal API for `kvctl` and the backup engine.
-#[doc(hidden)]
-pub mod internals {
+/// The building blocks of `kvctl`, the backup and the migration from etcd. An application needs none of them.
+///
+/// These items, and the methods that link here, follow the protocol closely, and change with it from release to release.
+pub mod tools {
     pub use crate::{
         admin::{
             clocks::{VoterClocks, node_summary, own_summary},
@@ -463,7 +461,7 @@ pub mod internals {
         coordination::lock_kind::{Kind, native_lock_of, queues},
         environment::{DEFAULT_ENDPOINTS, TOKEN, TlsFiles, read_password},
         error::{LOGIN_HINT, bytes_text},
-        import::{Copy, FIRST_REVISION, HOLD_TTL, ImportError},
+        import::{Copy, FIRST_REVISION, HOLD_TTL, ImportError, import_once},
         kv::{
             history::{Point, system_time},
             keys::value_too_large,

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use kv_client::internals::LeaseHistory as _;
-use kv_client::transaction::{delete, put};
-use kv_client::{Client, ErrorKind, Result, prefix};
+use kv_client::{
+    Client, ErrorKind, Result, prefix,
+    tools::LeaseHistory as _,
+    transaction::{delete, put},
+};
 use kv_testbed::{Setup, run, run_on};
 use tokio::time::{Instant, sleep};
 

@@ -104,7 +104,6 @@ pub struct TestCluster {
 }
 
 /// Ephemeral ports that stay reserved while their listeners are closed, so that a node can restart on them.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Ports(Vec<TcpSocket>);
 

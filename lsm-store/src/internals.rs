@@ -1,4 +1,4 @@
-//! Engine internals exposed for benchmarks. Not part of the public API; they may change at any time.
+//! The memtable, for its benchmark. The feature `internals` serves nothing else.
 
 use bytes::Bytes;
 use lsm_table::memtable::{FreezePoint, MemSet, Start, Stretch};

@@ -3,20 +3,18 @@
 #[cfg(feature = "bench")]
 pub mod bench;
 pub mod events;
-#[doc(hidden)]
+/// The versions of the file formats, for an application that decides when newer ones may be written.
 pub mod formats {
     pub use lsm_table::format_version::Formats;
 
     pub use crate::store::newest_in;
 }
 #[cfg(feature = "internals")]
-#[doc(hidden)]
 pub mod internals;
 pub mod journal;
 #[cfg(feature = "lsmctl")]
 pub mod lsmctl;
 pub mod perf;
-#[doc(hidden)]
 pub mod small_file;
 
 #[doc = include_str!("../PITFALLS.md")]
@@ -60,6 +58,5 @@ pub use store::{
     Salvaged, ScrubProgress, Size, SnapshotTable, StagedSnapshot, Store, VerifyReport, Versions,
     View, WaitMetrics, Wanted, Work,
 };
-#[doc(hidden)]
 pub use store::{VersionSize, VersionSizes, is_in_memory};
 pub use wal::{Durability, MAX_BATCH_BYTES, SequenceNumbers, WalMetrics, WriteBatch};

@@ -452,6 +452,15 @@ fn no_layer_parses_a_message() {
 }
 
 #[test]
+fn no_item_is_hidden_or_deprecated() {
+    let is_marked =
+        |line: &str| ["#[doc(hidden", "#[deprecated"].iter().any(|it| line.trim().starts_with(it));
+    let mut files = rust_files();
+    files.retain(|path| fs::read_to_string(path).unwrap().lines().any(is_marked));
+    assert!(files.is_empty(), "make the item private, or public and documented: {files:#?}");
+}
+
+#[test]
 fn every_file_has_a_module_header() {
     let without: Vec<String> = rust_files()
         .iter()
@@ -529,9 +538,6 @@ fn public_name(line: &str) -> Option<&str> {
 fn documented_items(text: &str) -> Vec<(String, String)> {
     let (mut owner, mut documentation, mut found) = ("", String::new(), Vec::new());
     for line in text.lines() {
-        if line.trim() == "#[doc(hidden)]" {
-            documentation.push_str(line);
-        }
         if let Some(generic) = line.strip_prefix("impl<") {
             owner = generic.split_once("> ").map_or("", |(_parameters, owner)| owner);
         } else if let Some(plain) = line.strip_prefix("impl ") {
@@ -583,11 +589,11 @@ fn public_client_items_have_examples() {
         .flat_map(|path| documented_items(&fs::read_to_string(path).unwrap()))
         .collect();
     let header = fs::read_to_string(root().join("kv-client/src/lib.rs")).unwrap();
-    let internals = layers::paths(header.split_once("pub mod internals").unwrap().1);
+    let tools = layers::paths(header.split_once("pub mod tools").unwrap().1);
     items.retain(|(name, documentation)| {
         let owner = name.split("::").next();
-        let is_internal = internals.iter().any(|path| path.rsplit("::").next() == owner);
-        !is_internal && !documentation.contains("#[doc(hidden)]")
+        let is_for_tools = tools.iter().any(|path| path.rsplit("::").next() == owner);
+        !is_for_tools && !documentation.contains("[tools](crate::tools)")
     });
     assert!(items.len() > 100, "only {} items found", items.len());
     assert_eq!(without_example(&items), [""; 0]);

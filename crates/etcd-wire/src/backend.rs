@@ -61,7 +61,9 @@ impl Backend {
     }
 
     /// Returns whether a cut-over to another cluster has stopped this one's writes.
-    #[doc(hidden)]
+    ///
+    /// # Errors
+    /// The database cannot be read.
     pub fn is_cut_over(&self) -> io::Result<bool> {
         let mut alarms = self.database.rows("alarm")?.into_keys();
         Ok(alarms.any(|alarm| AlarmMember::decode(&*alarm).is_ok_and(|it| is_fence(&it))))
@@ -70,7 +72,9 @@ impl Backend {
     /// Encodes everything but the history, for comparison with another member's database.
     ///
     /// Password hashes are left out, because each member of etcd 3.4 computes its own.
-    #[doc(hidden)]
+    ///
+    /// # Errors
+    /// The database cannot be read.
     pub fn metadata(&self) -> io::Result<Vec<u8>> {
         let access = &self.access.backup;
         let users: Vec<_> = access.users.iter().map(|it| (&it.name, &it.roles)).collect();

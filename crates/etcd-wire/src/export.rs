@@ -71,19 +71,16 @@ impl DatabaseFile {
 }
 
 /// Encodes a key's record.
-#[doc(hidden)]
 #[must_use]
 pub fn record(item: kv_types::KeyValue) -> Vec<u8> {
     KeyValue::from(item).encode_to_vec()
 }
 
 /// Receives the revision and the ordinal of a key, the size of its [`record`], and the record if that was asked for.
-#[doc(hidden)]
 pub type Visit<'a> = &'a mut dyn FnMut((u64, u64), usize, &[u8]) -> io::Result<()>;
 
 /// A database that holds none of its keys in memory. `K` visits them in the order in which they were written, with or without
 /// their records.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct StreamedDatabase<K> {
     plan: Plan,

@@ -16,9 +16,7 @@ pub mod backend;
 pub mod bolt;
 #[cfg(feature = "client")]
 pub mod client;
-#[doc(hidden)]
 pub mod export;
-#[doc(hidden)]
 pub mod fence;
 mod frame;
 mod json;

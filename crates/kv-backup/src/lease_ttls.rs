@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use kv_client::{Client, Effect, ErrorKind, Result, internals::mismatch};
+use kv_client::{Client, Effect, ErrorKind, Result, tools::mismatch};
 use kv_types::{AdminRequest, AdminResponse, LeaseStatus, Response};
 
 const IN_FLIGHT_MAX: usize = 256;

@@ -13,7 +13,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use kv_client::{
     Credentials,
-    internals::{TOKEN, read_password},
+    tools::{TOKEN, read_password},
 };
 use kv_net::tls::rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use kv_types::TokenId;

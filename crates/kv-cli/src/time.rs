@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kv_client::{
     Client,
-    internals::{Point, system_time},
+    tools::{Point, system_time},
 };
 
 use chrono::{

@@ -23,16 +23,12 @@ pub struct JwtConfig {
     /// A hash of the key files, since keys cannot be compared.
     fingerprint: Vec<u8>,
     /// The signing method.
-    #[doc(hidden)]
     pub algorithm: Algorithm,
     /// `None` on a node that only verifies tokens.
-    #[doc(hidden)]
     pub signing_key: Option<EncodingKey>,
     /// The public key, or the shared secret.
-    #[doc(hidden)]
     pub verifying_key: DecodingKey,
     /// The lifetime of a token.
-    #[doc(hidden)]
     pub ttl: Duration,
 }
 

@@ -56,7 +56,6 @@ pub enum AfterRemoval {
 
 impl MembersConfig {
     /// Returns the defaults for the member `name`, in a cluster of `peers`.
-    #[doc(hidden)]
     #[must_use]
     pub fn named(name: String, peers: BTreeMap<String, Vec<String>>) -> Self {
         Self { name, peers, ..Self::default() }

@@ -29,10 +29,8 @@ pub struct OperationsConfig {
     /// Whether the node follows etcd where etcd's behavior conflicts with this store's own.
     pub etcd_strict: bool,
     /// Whether the node starts with its client gate closed. Only `kv-server etcd` can open it again.
-    #[doc(hidden)]
     pub holds_clients: bool,
     /// The etcd database that `kv-server etcd` has found in the data directory.
-    #[doc(hidden)]
     pub etcd_import: Option<kv_types::EtcdImport>,
     /// Whether the etcd API is also served as JSON over HTTP.
     pub etcd_json: bool,
@@ -90,7 +88,6 @@ pub struct OperationsConfig {
 
 impl OperationsConfig {
     /// Returns the behaviours that `etcd_strict` selects.
-    #[doc(hidden)]
     #[must_use]
     pub const fn policies(&self) -> Policies {
         Policies::new(self.etcd_strict)

@@ -143,7 +143,6 @@ impl TlsConfig {
     }
 
     /// Like [`serves`](Self::serves), with the resolved policy.
-    #[doc(hidden)]
     #[must_use]
     pub fn speaks_tls(&self, port: Port, policy: TlsPolicy) -> bool {
         self.port(port, policy).is_some()
@@ -157,7 +156,6 @@ impl TlsConfig {
     }
 
     /// Returns the settings of `port`, or `None` if it does not speak TLS.
-    #[doc(hidden)]
     pub fn port(&self, port: Port, policy: TlsPolicy) -> Option<PortConfig<'_>> {
         let mut protocols = self.protocols.clone();
         let identity = given(&self.cert).zip(given(&self.key));
@@ -197,7 +195,6 @@ impl TlsConfig {
     }
 
     /// Returns the certificates, keys and CA files.
-    #[doc(hidden)]
     pub fn files(&self) -> impl Iterator<Item = &Path> {
         let client = [&self.cert, &self.key, &self.ca];
         let peer = [&self.peer_cert, &self.peer_key, &self.peer_ca];

@@ -54,7 +54,6 @@ impl Reservation {
     }
 
     /// Gives back all but `bytes`.
-    #[doc(hidden)]
     pub fn shrink_to(&mut self, bytes: usize) {
         for permit in [&mut self.own, &mut self.parent].into_iter().flatten() {
             drop(permit.split(permit.num_permits().saturating_sub(bytes.div_ceil(UNIT))));
@@ -137,7 +136,6 @@ impl RequestMemory {
     }
 
     /// Wraps a connection so that it is read only while its decoder does not wait for memory.
-    #[doc(hidden)]
     pub fn connect(&self, io: Io) -> (Io, MemoryGrant) {
         let grant = MemoryGrant(Arc::default());
         let (reserving, silence) = (None, None);

@@ -40,7 +40,6 @@ pub(crate) fn remove_entries(
 ///
 /// # Errors
 /// A directory cannot be listed.
-#[doc(hidden)]
 pub fn other_copies(vfs: &dyn Vfs, dir: &Path) -> io::Result<Vec<PathBuf>> {
     let list = |dir: PathBuf| if vfs.exists(&dir)? { vfs.list(&dir) } else { Ok(Vec::new()) };
     let named = |path: &PathBuf, test: fn(&str) -> bool| {

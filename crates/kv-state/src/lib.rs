@@ -65,6 +65,5 @@ pub use read::{
     response_size,
     txn_response::{ResponseAccount, read_on_account},
 };
-#[doc(hidden)]
 pub use read::{sorted_export::SortedExport, timeline::StoredAges};
 pub use user::{Author, NOBODY, SUPERUSER, UserId};

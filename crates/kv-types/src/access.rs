@@ -424,7 +424,6 @@ pub struct AccessReport {
 impl AccessReport {
     /// Returns all roles, including the built-in ones that no added role replaces. [`BACKUP`] is included only if
     /// a user has it, since a cluster below level 6 has no such role.
-    #[doc(hidden)]
     #[must_use]
     pub fn all_roles(&self) -> Vec<(&str, Vec<Permission>)> {
         let all = || KeyRange::prefix("");

@@ -17,7 +17,6 @@ use crate::{
 pub const CLIENT_FRAME_BYTES: usize = 32 * 1024 * 1024;
 
 /// Returns the size of a message in a frame.
-#[doc(hidden)]
 pub fn encoded_len(message: &impl Serialize) -> usize {
     postcard::serialized_size(message).unwrap_or(usize::MAX)
 }
@@ -245,7 +244,6 @@ pub enum Consistency {
 
 impl Consistency {
     /// Returns [`Stale`](Self::Stale). An age that is too large for the wire is as good as none.
-    #[doc(hidden)]
     #[must_use]
     pub fn stale(max_age: Option<Duration>) -> Self {
         let max_age_ms = max_age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
@@ -542,7 +540,6 @@ pub struct NodeDescription {
     /// followers that do not respond or do not catch up.
     pub stuck_members: Vec<u64>,
     /// The CAs that the node and its clients depend on.
-    #[doc(hidden)]
     pub tls: crate::TlsReport,
     /// The permissions that users have been denied within the last hour, and still lack.
     pub denials: Vec<crate::Denial>,

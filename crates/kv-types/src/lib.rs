@@ -15,7 +15,6 @@ mod change_log;
 pub mod decode_budget;
 mod fault;
 mod growing;
-#[doc(hidden)]
 pub mod health;
 mod inspection;
 mod kv;
@@ -28,11 +27,9 @@ mod outcome;
 mod overload;
 mod redacted;
 mod repair;
-#[doc(hidden)]
 pub mod reported_settings;
 pub mod revert;
 pub mod revision_clock;
-#[doc(hidden)]
 pub mod revocation;
 pub mod shared_bytes;
 mod snapshot;

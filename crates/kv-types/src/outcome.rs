@@ -47,7 +47,6 @@ impl Success {
     }
 }
 
-#[doc(hidden)]
 impl From<Response> for Success {
     fn from(response: Response) -> Self {
         Self::Response(response)

@@ -11,7 +11,6 @@ use crate::{Consistency, KeyRange};
 const LARGEST_KEYS: usize = 3;
 
 /// Requests the sizes of the prefixes below one prefix.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SpaceRequest {
     /// Only keys that start with this are counted.
@@ -44,7 +43,6 @@ impl SpaceRequest {
 }
 
 /// The space of a set of keys.
-#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Sizes {
     /// The number of live keys.
@@ -74,7 +72,6 @@ impl AddAssign for Sizes {
 }
 
 /// The response to a [`SpaceRequest`]. A prefix may continue on later pages.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct SpacePage {
     /// The prefixes. Their stored sizes ignore the compression of small values.
@@ -88,7 +85,6 @@ pub struct SpacePage {
 }
 
 /// The size of a node's data, and its limit.
-#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct QuotaUse {
     /// The size that counts against the quota.

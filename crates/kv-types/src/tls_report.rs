@@ -5,7 +5,6 @@
 use serde::{Deserialize, Serialize};
 
 /// The certificates of a node and of its clients.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct TlsReport {
     /// An item for each use of a certificate: accepting clients, accepting peers, and dialling peers.
@@ -19,7 +18,6 @@ pub struct TlsReport {
 }
 
 /// A certificate that a node presents.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct OwnCertificate {
     /// The CA that has issued it.
@@ -29,7 +27,6 @@ pub struct OwnCertificate {
 }
 
 /// A client that has presented a certificate.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct CertifiedClient {
     /// The user or the subject in the certificate.

@@ -22,7 +22,6 @@ pub struct DecodeError {
 
 /// A failure to decode bytes whose checksum is valid, and which are therefore exactly as written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Unreadable {
     pub error: DecodeError,
     /// Set if a newer build wrote the bytes: they contain an unknown kind, flag or field. Otherwise they are malformed.
@@ -271,7 +270,6 @@ impl<'a> Reader<'a> {
     }
 
     /// Like [`Reader::finish`], for input with a valid checksum: trailing bytes are fields added by a newer build.
-    #[doc(hidden)]
     pub fn finish_known(self) -> Result<(), Unreadable> {
         self.finish().map_err(Unreadable::newer)
     }

@@ -196,7 +196,6 @@ impl Error {
     }
 
     /// Converts a failure to decode checksummed bytes that start at `base` in `file`.
-    #[doc(hidden)]
     pub fn unreadable(file: &Path, base: u64, source: Unreadable) -> Self {
         let Unreadable { error, is_newer } = source;
         if is_newer {
@@ -212,7 +211,6 @@ impl Error {
 }
 
 /// Adds operation and path to an [`io::Result`].
-#[doc(hidden)]
 pub trait IoContext<T> {
     fn context(self, op: &'static str, path: &Path) -> Result<T>;
 }
@@ -224,20 +222,17 @@ impl<T> IoContext<T> for io::Result<T> {
 }
 
 /// Returns whether a read failed because the device has lost the data.
-#[doc(hidden)]
 pub fn is_bad_sector(error: &io::Error) -> bool {
     const EIO: i32 = 5;
     cfg!(unix) && error.raw_os_error() == Some(EIO)
 }
 
 /// Returns whether an error indicates a damaged file. A file from a newer release ([`Error::is_newer`]) is not damaged.
-#[doc(hidden)]
 pub fn is_damage(error: &Error) -> bool {
     damaged_file(error).is_some()
 }
 
 /// Returns the file that is corrupt, truncated, unreadable or missing according to `error`.
-#[doc(hidden)]
 pub fn damaged_file(error: &Error) -> Option<&Path> {
     /// The errno of a failed read from the medium.
     const EIO: i32 = 5;

@@ -52,7 +52,6 @@ impl Formats {
     ///
     /// # Errors
     /// `UnknownVersion` if this build does not support it.
-    #[doc(hidden)]
     pub fn read(file: &Path, number: u32) -> Result<Self> {
         let found = Self(number);
         if (Self::OLDEST..=Self::NEWEST).contains(&found) || found == Self::PRETENDED {

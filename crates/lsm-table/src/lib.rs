@@ -12,24 +12,17 @@
     reason = "the hidden modules are documented for contributors"
 )]
 
-#[doc(hidden)]
 pub mod cache;
 pub mod checksum;
 pub mod coding;
 pub mod error;
-#[doc(hidden)]
 pub mod format_version;
-#[doc(hidden)]
 pub mod internal_key;
-#[doc(hidden)]
 pub mod iter;
-#[doc(hidden)]
 pub mod memtable;
 pub mod perf;
-#[doc(hidden)]
 pub mod read_metrics;
 pub mod rng;
-#[doc(hidden)]
 pub mod sstable;
 pub mod types;
 pub mod vfs;

@@ -37,7 +37,6 @@ pub struct OpCounters {
 
 /// A counter of [`OpCounters`].
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub enum Count {
     Memtables,
     Tables,
@@ -123,7 +122,6 @@ pub fn measure<T>(calls: impl FnOnce() -> T) -> (T, OpCounters) {
 
 /// Adds to a counter if this thread is inside [`measure`].
 #[inline]
-#[doc(hidden)]
 pub fn count(which: Count, by: u64) {
     if MEASURING.get() {
         add(which, by);
@@ -133,7 +131,6 @@ pub fn count(which: Count, by: u64) {
 /// Runs `work`, timing it if this thread is inside [`measure`]. Otherwise the clock is not read, so
 /// `Executor::Inline` needs no clock outside measurements.
 #[inline]
-#[doc(hidden)]
 pub fn time<T>(which: Count, work: impl FnOnce() -> T) -> T {
     if !MEASURING.get() {
         return work();

@@ -87,7 +87,6 @@ impl ReadMetrics {
         self.tables_searched() as f64 / self.gets as f64
     }
 
-    #[doc(hidden)]
     pub fn new(counts: &ReadCounts) -> Self {
         Self {
             gets: counts.of(ReadCount::Gets),

@@ -49,7 +49,6 @@ impl PartitionId {
 }
 
 impl PartitionId {
-    #[doc(hidden)]
     pub const fn slot(self) -> usize {
         self.0 as usize
     }
@@ -110,7 +109,6 @@ impl<'a> Op<'a> {
     }
 
     /// Returns the combined length of key and value.
-    #[doc(hidden)]
     pub const fn bytes(&self) -> usize {
         match self {
             Self::Put { key, value } => key.len() + value.len(),
@@ -148,19 +146,16 @@ impl KeyRange {
     }
 
     /// Returns whether the range ends before `key`.
-    #[doc(hidden)]
     pub fn is_below(&self, key: &[u8]) -> bool {
         self.end.as_ref().is_some_and(|end| end.as_slice() <= key)
     }
 
     /// Returns whether the range intersects `smallest..=largest`.
-    #[doc(hidden)]
     pub fn overlaps(&self, smallest: &[u8], largest: &[u8]) -> bool {
         self.start.as_slice() <= largest && !self.is_below(smallest)
     }
 
     /// Returns whether the range contains all of `smallest..=largest`.
-    #[doc(hidden)]
     pub fn covers(&self, smallest: &[u8], largest: &[u8]) -> bool {
         self.start.as_slice() <= smallest && !self.is_below(largest)
     }

@@ -55,9 +55,8 @@ pub use reader::LogReader;
 pub use record::RECORD_FORMAT;
 pub use writer::LogWriter;
 
-/// The internal API for repairing and rebuilding a log. These items may change in any release.
-#[doc(hidden)]
-pub mod internals {
+/// The steps of [`Log::open`], for a driver that repairs a damaged log from other nodes, or keeps it on a file system of its own.
+pub mod parts {
     pub use crate::{
         ballot_file::{StoredBallot, read as read_ballot},
         log_state::LogState,

@@ -159,13 +159,14 @@ impl LogWriter {
     }
 
     /// Makes later units use the file format that `source` selects.
-    #[doc(hidden)]
     pub fn follow(&mut self, source: Arc<dyn FormatSource>) {
         self.formats = Some(source);
     }
 
     /// Keeps `summary` up to date from now on.
-    #[doc(hidden)]
+    ///
+    /// # Errors
+    /// The file can be neither written nor removed.
     pub fn summarize_in(&mut self, summary: SummaryFile) -> Result<(), Error> {
         self.summary.insert(summary).update(&self.state)
     }

@@ -251,8 +251,10 @@ impl Access {
         self.change(AccessChange::RequireTls(required)).await
     }
 
-    /// Returns the users, roles and auth state, with password hashes.
-    #[doc(hidden)]
+    /// Returns the users, roles and auth state, with password hashes. For [tools](crate::tools).
+    ///
+    /// # Errors
+    /// The request fails, or the user lacks the permission.
     pub async fn backup(&self) -> Result<kv_types::AccessBackup> {
         match self.client.cluster().administer(AdminRequest::AccessBackup).await {
             Ok(AdminResponse::AccessBackup(backup)) => Ok(backup),
@@ -261,8 +263,10 @@ impl Access {
         }
     }
 
-    /// Ends one login of this client's user.
-    #[doc(hidden)]
+    /// Ends one login of this client's user. For [tools](crate::tools).
+    ///
+    /// # Errors
+    /// The request fails, or the user lacks the permission.
     pub async fn end_token(&self, token: kv_types::TokenId) -> Result<()> {
         // From release 0.6.0 on, the node corrects both times. These are safe with an older one.
         self.change(AccessChange::EndToken { token, now_ms: 0, until_ms: u64::MAX }).await

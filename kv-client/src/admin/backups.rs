@@ -13,8 +13,10 @@ use crate::kv::history::system_time;
 use crate::kv::operation::mismatch;
 
 impl Client {
-    /// Returns the backups and the incarnation, or `None` below feature level 5.
-    #[doc(hidden)]
+    /// Returns the backups and the incarnation, or `None` below feature level 5. For [tools](crate::tools).
+    ///
+    /// # Errors
+    /// The request fails, or the user lacks the permission.
     pub async fn backups(&self) -> Result<Option<Backups>> {
         match self.administer(AdminRequest::Backup(BackupRequest::List)).await {
             Ok(Response::Admin(AdminResponse::Backups(backups))) => Ok(Some(backups.into_inner())),
@@ -24,14 +26,15 @@ impl Client {
         }
     }
 
-    /// Changes the record of the backups.
-    #[doc(hidden)]
+    /// Changes the record of the backups. For [tools](crate::tools).
+    ///
+    /// # Errors
+    /// The request fails, or the user lacks the permission.
     pub async fn change_backups(&self, change: BackupChange) -> Result<Response> {
         self.administer(AdminRequest::Backup(BackupRequest::Change(change))).await
     }
 
-    /// Describes a new incarnation without a parent, whose numbers are above `reached`.
-    #[doc(hidden)]
+    /// Describes a new incarnation without a parent, whose numbers are above `reached`. For [tools](crate::tools).
     pub async fn new_incarnation(&self, origin: IncarnationOrigin, reached: u64) -> Incarnation {
         let (clocks, own_ms) = (self.cluster().clocks().await, unix_ms(kv_runtime::wall_clock()));
         // A clock that is behind could repeat numbers, while one that is ahead only skips some.

@@ -65,25 +65,22 @@ impl VoterClocks {
 }
 
 impl Cluster {
-    /// Reads the clocks of the voters.
-    #[doc(hidden)]
+    /// Reads the clocks of the voters. For [tools](crate::tools).
     pub async fn clocks(&self) -> VoterClocks {
         let deadline = Instant::now() + self.client().default_timeout().min(STATUS_TIMEOUT);
         let agree = |survey: &Survey| VoterClocks::of(survey).majority_ms().is_some();
         VoterClocks::of(&Survey::run_until(self.client().directory(), deadline, agree).await)
     }
 
-    /// Returns the time in milliseconds since the Unix epoch, if any voter reports one.
-    #[doc(hidden)]
+    /// Returns the time in milliseconds since the Unix epoch, if any voter reports one. For [tools](crate::tools).
     pub async fn unix_ms(&self) -> Option<u64> {
         self.clocks().await.best_ms()
     }
 
-    /// Returns the `/node.json` of a member, or `None` if the node is too old to tell the cluster time in it.
+    /// Returns the `/node.json` of a member, or `None` if that lacks the cluster time. For [tools](crate::tools).
     ///
     /// # Errors
     /// No node responds, or the user may neither operate the cluster nor read all keys.
-    #[doc(hidden)]
     pub async fn timed_summary(&self) -> Result<Option<String>> {
         let unknown = || {
             let (message, hint) = ("no member has responded", "check `kvctl status`");

@@ -116,16 +116,13 @@ pub struct NodeReport {
     pub levels: Option<RangeInclusive<u16>>,
     /// Suggested improvements, each of the form `observation: fix`. None of them is a fault.
     pub advice: Vec<String>,
-    /// The rest of the node's report.
-    #[doc(hidden)]
+    /// The rest of the node's report. For [tools](crate::tools).
     pub details: NodeDescription,
     /// The offset of the node's wall clock from this machine's, if it could be measured.
-    #[doc(hidden)]
     pub clock_ahead_ms: Option<i64>,
-    #[doc(hidden)]
+    /// How the node has responded. For [tools](crate::tools).
     pub contact: Contact,
-    /// True if this client tried `client_addr` and got no response.
-    #[doc(hidden)]
+    /// True if this client tried `client_addr` and got no response. For [tools](crate::tools).
     pub client_addr_failed: bool,
     /// True while neither this client nor another node has reported on an attempt to reach it.
     pub(crate) is_untried: bool,
@@ -226,7 +223,17 @@ impl ClusterStatus {
     }
 
     /// Returns the known voters.
-    #[doc(hidden)]
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// let status = kv.cluster().status().await?;
+    /// let names = kv.cluster().member_names().await;
+    /// for node in status.voters() {
+    ///     assert!(node.is_up() && node.can_vote() && status.is_node_healthy(node));
+    ///     println!("{:?}, details withheld: {}", node.id.and_then(|id| names.get(&id)), node.is_redacted());
+    /// }
+    /// # Ok(()) });
+    /// ```
     pub fn voters(&self) -> impl Iterator<Item = &NodeReport> {
         self.nodes.iter().filter(|node| node.voter == Some(true))
     }
@@ -287,8 +294,10 @@ impl Cluster {
         merge(&Survey::run(directory, deadline).await)
     }
 
-    /// Removes all compacted history from the files of a node that has responded directly.
-    #[doc(hidden)]
+    /// Removes all compacted history from the files of a node that has responded directly. For [tools](crate::tools).
+    ///
+    /// # Errors
+    /// The request fails, or the user lacks the permission.
     pub async fn defragment(&self, node: &NodeReport) -> Result<()> {
         let (directory, request) =
             (self.client.directory(), Request::Admin(AdminRequest::Defragment));
@@ -308,8 +317,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the names of the members by id, according to the first endpoint that responds.
-    #[doc(hidden)]
+    /// Returns the names of the members by id, according to the first endpoint that responds. [Example](crate::ClusterStatus::voters)
     pub async fn member_names(&self) -> BTreeMap<u64, String> {
         // A node that is joining knows no members yet.
         let info = self.first_info(|info| !info.status.members.is_empty()).await;
@@ -479,7 +487,6 @@ mod tests {
     use kv_types::{Levels, Role, StorageState, health::Health};
 
     use super::*;
-    #[doc(hidden)]
     use crate::fake_status::status;
 
     fn merge(direct: Vec<(String, Result<NodeInfo, String>)>) -> ClusterStatus {

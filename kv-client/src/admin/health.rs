@@ -28,19 +28,17 @@ pub enum Contact {
 }
 
 impl NodeReport {
-    /// Returns whether its status and description lack the details that only operators may see.
-    #[doc(hidden)]
+    /// Returns whether its status and description lack the details that only operators may see. [Example](crate::ClusterStatus::voters)
     pub fn is_redacted(&self) -> bool {
         self.status.as_ref().is_ok_and(is_redacted)
     }
 
-    /// Returns whether the node is known to be running and reachable.
-    #[doc(hidden)]
+    /// Returns whether the node is known to be running and reachable. [Example](crate::ClusterStatus::voters)
     pub const fn is_up(&self) -> bool {
         !matches!(self.contact, Contact::None | Contact::Misaddressed | Contact::Superseded)
     }
 
-    #[doc(hidden)]
+    /// Returns whether the node could take part in an election now. [Example](crate::ClusterStatus::voters)
     pub fn can_vote(&self) -> bool {
         self.member().is_some_and(|member| member.can_vote())
     }
@@ -62,18 +60,17 @@ pub(crate) fn rules(nodes: &[NodeReport]) -> Cluster<'_> {
 }
 
 impl ClusterStatus {
-    #[doc(hidden)]
+    /// For [tools](crate::tools).
     pub fn rules(&self) -> Cluster<'_> {
         rules(&self.nodes)
     }
 
-    #[doc(hidden)]
+    /// Returns the verdict of the rules. For [tools](crate::tools).
     pub fn health(&self) -> Health {
         self.rules().health()
     }
 
-    /// Returns whether a quorum could rely on a node.
-    #[doc(hidden)]
+    /// Returns whether a quorum could rely on a node. [Example](crate::ClusterStatus::voters)
     pub fn is_node_healthy(&self, node: &NodeReport) -> bool {
         node.id.is_some_and(|id| self.rules().is_healthy(id))
     }

@@ -6,8 +6,10 @@ use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
 
 impl Client {
-    /// Returns all limits.
-    #[doc(hidden)]
+    /// Returns all limits. For [tools](crate::tools).
+    ///
+    /// # Errors
+    /// The request fails, or the user lacks the permission.
     pub async fn limits(&self) -> Result<Vec<Limit>> {
         match self.manage(ManageRequest::Limits).await {
             Ok(ManageResponse::Limits(limits)) => Ok(limits),
@@ -18,7 +20,10 @@ impl Client {
     }
 
     /// Returns a number that changes with the users, passwords, roles and limits, unless the nodes are too old for that.
-    #[doc(hidden)]
+    /// For [tools](crate::tools).
+    ///
+    /// # Errors
+    /// The request fails, or the user lacks the permission.
     pub async fn access_digest(&self) -> Result<Option<u64>> {
         if self.directory().too_old(kv_types::ACCESS_DIGEST_VERSION).is_some() {
             return Ok(None);
@@ -31,8 +36,10 @@ impl Client {
         }
     }
 
-    /// Returns the limits that the user may see, with their usage.
-    #[doc(hidden)]
+    /// Returns the limits that the user may see, with their usage. For [tools](crate::tools).
+    ///
+    /// # Errors
+    /// The request fails, or the user lacks the permission.
     pub async fn limit_usage(&self) -> Result<Vec<LimitUse>> {
         let ManageResponse::LimitUsage(usage) = self.manage(ManageRequest::LimitUsage).await?
         else {
@@ -41,14 +48,18 @@ impl Client {
         Ok(usage)
     }
 
-    /// Changes the limits.
-    #[doc(hidden)]
+    /// Changes the limits. For [tools](crate::tools).
+    ///
+    /// # Errors
+    /// The request fails, or the user lacks the permission.
     pub async fn change_limits(&self, change: LimitChange) -> Result<()> {
         self.manage(ManageRequest::ChangeLimits(change)).await.map(drop)
     }
 
-    /// Returns the report of each member, or the reason why there is none.
-    #[doc(hidden)]
+    /// Returns the report of each member, or the reason why there is none. For [tools](crate::tools).
+    ///
+    /// # Errors
+    /// The request fails, or the user lacks the permission.
     pub async fn survey(&self, survey: Survey) -> Result<Vec<(u64, Result<NodeReply, String>)>> {
         let ManageResponse::Survey(replies) = self.manage(ManageRequest::Survey(survey)).await?
         else {

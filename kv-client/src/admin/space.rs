@@ -7,8 +7,10 @@ use crate::error::{Effect, ErrorKind, Result};
 use crate::kv::operation::mismatch;
 
 impl Client {
-    /// Returns a page of the space by prefix, or `None` if the node is older than release 0.5.0.
-    #[doc(hidden)]
+    /// Returns a page of the space by prefix. For [tools](crate::tools).
+    ///
+    /// # Errors
+    /// The request fails, or the user lacks the permission.
     pub async fn space(&self, request: SpaceRequest) -> Result<Option<SpacePage>> {
         match self.administer(AdminRequest::Space(Growing(request))).await {
             Ok(Response::Admin(AdminResponse::Space(page))) => Ok(Some(page.into_inner())),

@@ -181,7 +181,6 @@ mod tests {
     use kv_types::PeerStatus;
 
     use super::*;
-    #[doc(hidden)]
     use crate::fake_status::status;
 
     /// Returns a node with this release, which supports levels up to `newest`.

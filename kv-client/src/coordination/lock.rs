@@ -194,7 +194,19 @@ impl Lock {
 
     /// Acquires the lock, unless `stop` completes first, in which case it leaves the queue before returning. While
     /// waiting, it calls `on_wait` with the entries ahead, the holder first, whenever the queue advances.
-    #[doc(hidden)]
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// let holder = kv.lock("nightly").acquire().await?;
+    /// let shutdown = async { "stopped" };
+    /// let second = kv.lock("nightly").acquire_unless(shutdown, |ahead| println!("{} ahead", ahead.len())).await?;
+    /// assert_eq!(second.err(), Some("stopped"));
+    /// holder.release().await?;
+    /// # Ok(()) });
+    /// ```
+    ///
+    /// # Errors
+    /// As [`acquire`](Self::acquire).
     pub async fn acquire_unless<T>(
         self,
         stop: impl Future<Output = T>,
@@ -319,7 +331,18 @@ impl LockGuard {
     }
 
     /// Completes when another client may acquire the lock within this time.
-    #[doc(hidden)]
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// let guard = kv.lock("nightly").acquire().await?;
+    /// println!("safe until {:?}", guard.until());
+    /// tokio::select! {
+    ///     () = guard.lost_within(guard.ttl() / 4) => return Err(guard.lost_error().into()),
+    ///     () = async { /* the work */ } => {}
+    /// }
+    /// guard.release().await?;
+    /// # Ok(()) });
+    /// ```
     pub async fn lost_within(&self, time: Duration) {
         kv_runtime::select! {
             () = self.lease.expires_within(time) => {}
@@ -339,14 +362,12 @@ impl LockGuard {
         }
     }
 
-    /// Returns how long the lock stays held after its holder disappears.
-    #[doc(hidden)]
+    /// Returns how long the lock stays held after its holder disappears. [Example](Self::lost_within)
     pub const fn ttl(&self) -> Duration {
         self.lease.ttl()
     }
 
-    /// Returns the earliest time at which another client may acquire the lock; `None` if it is lost.
-    #[doc(hidden)]
+    /// Returns the earliest time at which another client may acquire the lock; `None` if it is lost. [Example](Self::lost_within)
     pub fn until(&self) -> Option<tokio::time::Instant> {
         self.lease.until().filter(|_| !self.is_lost())
     }
@@ -389,7 +410,7 @@ impl LockGuard {
         Fence::new(held, self.lost_error())
     }
 
-    #[doc(hidden)]
+    /// Returns the error that reports the loss of this lock. [Example](Self::lost_within)
     pub fn lost_error(&self) -> Error {
         let name = self.client.full_key(&self.name);
         Error::new(

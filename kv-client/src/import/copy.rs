@@ -131,11 +131,15 @@ impl Copy {
         self.oldest = oldest;
     }
 
+    /// Returns whether the lease has been copied.
     pub fn has_lease(&self, id: u64) -> bool {
         self.leases.lock().contains_key(&id)
     }
 
     /// Takes over the leases that an interrupted import created.
+    ///
+    /// # Errors
+    /// A request to the cluster fails.
     pub async fn adopt_leases(&self) -> Result<(), ImportError> {
         let found = self.kv.leases().await.map_err(ImportError::Read)?;
         let found = found.into_iter().map(|it| (it.lease, Duration::from_millis(it.ttl_ms)));
@@ -149,6 +153,10 @@ impl Copy {
         self.kv.keep_alive(&[LEASE_HOLD]).await.map(drop).map_err(ImportError::Write)
     }
 
+    /// Copies a lease, which does not expire during the import.
+    ///
+    /// # Errors
+    /// A request to the cluster fails.
     pub async fn add_lease(&self, id: u64, ttl: Duration) -> Result<(), ImportError> {
         if !self.has_lease(LEASE_HOLD) {
             self.hold_leases().await?;
@@ -173,6 +181,9 @@ impl Copy {
     }
 
     /// Revokes leases that no longer exist in etcd. They must have no keys.
+    ///
+    /// # Errors
+    /// A request to the cluster fails.
     pub async fn drop_leases(&self, ids: &BTreeSet<u64>) -> Result<(), ImportError> {
         let revoked = stream::iter(ids).map(async |id| {
             self.leases.lock().remove(id);
@@ -187,6 +198,9 @@ impl Copy {
     }
 
     /// Buffers the changes of one revision, which are sorted by key.
+    ///
+    /// # Errors
+    /// A request to the cluster fails.
     pub async fn add(&mut self, changes: Vec<Change>) -> Result<(), ImportError> {
         let more = batched_bytes(&changes);
         if self.bytes + more > BATCH_BYTES {
@@ -198,6 +212,9 @@ impl Copy {
     }
 
     /// Writes the buffered changes, and advances the store to `revision` if that is later.
+    ///
+    /// # Errors
+    /// A request to the cluster fails.
     pub async fn store(&mut self, revision: u64) -> Result<(), ImportError> {
         if self.stored == FIRST_REVISION && !std::mem::replace(&mut self.has_incarnation, true) {
             self.begin_incarnation().await?;

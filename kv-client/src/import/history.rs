@@ -75,6 +75,9 @@ impl Copy {
     }
 
     /// Checks that `log` continues the cluster's history, and returns the part that is within its limits. Stores nothing.
+    ///
+    /// # Errors
+    /// The log cannot be read, or does not continue that history.
     pub async fn check_log(
         &self,
         log: &Arc<dyn ChangeLog>,
@@ -118,6 +121,9 @@ impl Copy {
     }
 
     /// Copies the leases, and the changes that the cluster does not have yet. Calls `progress` with the number of changes.
+    ///
+    /// # Errors
+    /// The log cannot be read, or a request to the cluster fails.
     pub async fn copy_log(
         &mut self,
         log: &Arc<dyn ChangeLog>,

@@ -55,7 +55,7 @@ impl ImportError {
 ///
 /// ```no_run
 /// # async fn run(kv: kv_client::Client, log: std::sync::Arc<dyn kv_types::ChangeLog>) -> kv_client::Result<()> {
-/// kv_client::import_once(&kv, log, Default::default()).await
+/// kv_client::tools::import_once(&kv, log, Default::default()).await
 /// # }
 /// ```
 ///

@@ -135,8 +135,10 @@ impl Client {
         }
     }
 
-    /// Returns the revision of a point in the history, if one is given.
-    #[doc(hidden)]
+    /// Returns the revision of a point in the history, if one is given. For [tools](crate::tools).
+    ///
+    /// # Errors
+    /// The point lies outside the history.
     pub async fn revision_of(&self, point: Option<Point>) -> Result<Option<u64>> {
         match point {
             None => Ok(None),
@@ -145,8 +147,10 @@ impl Client {
         }
     }
 
-    /// Returns the revision of the first change at or after a time.
-    #[doc(hidden)]
+    /// Returns the revision of the first change at or after a time. For [tools](crate::tools).
+    ///
+    /// # Errors
+    /// The time lies outside the history.
     pub async fn revision_since(&self, time: SystemTime) -> Result<u64> {
         let before = time.checked_sub(Duration::from_millis(1)).unwrap_or(time);
         Ok(self.revision_at(before).await? + 1)

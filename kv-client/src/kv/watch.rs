@@ -226,7 +226,7 @@ impl Watch {
     }
 
     /// Declares that the store has reached `revision`, so that polls up to there need not wait for changes.
-    #[doc(hidden)]
+    /// For [tools](crate::tools).
     pub const fn settled(mut self, revision: u64) -> Self {
         self.settled = revision;
         self

@@ -25,16 +25,19 @@ impl Backoff {
         Self::new(Duration::from_millis(20), Duration::from_millis(500))
     }
 
+    /// Creates a backoff whose step doubles from `first` up to `longest`.
     pub fn new(first: Duration, longest: Duration) -> Self {
         Self { first, longest, step: first }
     }
 
+    /// Returns the next delay.
     pub fn next_delay(&mut self) -> Duration {
         let step = self.step;
         self.step = (step * 2).min(self.longest);
         jittered(step)
     }
 
+    /// Starts again at the first step.
     pub fn reset(&mut self) {
         self.step = self.first;
     }
@@ -42,7 +45,6 @@ impl Backoff {
 
 /// Returns a random duration between half of `duration` and all of it.
 pub(crate) fn jittered(duration: Duration) -> Duration {
-    // The keys of the hasher are random and different each time, which is good enough here.
     let random = kv_runtime::entropy();
     let half = duration / 2;
     let span = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX).saturating_add(1);

@@ -2,7 +2,6 @@
 
 pub(crate) mod addresses;
 pub(crate) mod background;
-#[doc(hidden)]
 pub(crate) mod backoff;
 pub(crate) mod batch;
 pub(crate) mod call;

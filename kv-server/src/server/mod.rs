@@ -15,7 +15,6 @@ mod listen;
 mod native;
 mod net;
 #[cfg(feature = "simulation")]
-#[doc(hidden)]
 pub mod simulation;
 mod start;
 

@@ -11,8 +11,7 @@ use etcd_wire::{
     },
 };
 use futures::{StreamExt as _, future::join_all};
-use kv_client::internals::LeaseHistory as _;
-use kv_client::{Consistency, WatchEvent, prefix};
+use kv_client::{Consistency, WatchEvent, prefix, tools::LeaseHistory as _};
 use kv_test_client::{FrontEnd, Op, Rejection, Session, Visitor, console::fields, ok, value};
 use kv_testbed::{Cluster, Links, Setup, until};
 use kv_types::{AccessChange, Limit, LimitChange, Resource, Subject};

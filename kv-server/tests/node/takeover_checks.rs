@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use kv_client::internals::{Contact, Takeovers as _};
-use kv_client::{Client, ErrorKind};
+use kv_client::{
+    Client, ErrorKind,
+    tools::{Contact, Takeovers as _},
+};
 use kv_testbed::{Cluster, Links, Setup, eventually, until};
 use kv_types::{
     LEASE_FENCE,

@@ -1,7 +1,6 @@
 //! Takeovers by nodes that the cluster has removed, or was about to.
 
-use kv_client::Client;
-use kv_client::internals::Takeovers as _;
+use kv_client::{Client, tools::Takeovers as _};
 use kv_testbed::{Cluster, client_addr, eventually, peer_addr};
 use tokio::time::sleep;
 

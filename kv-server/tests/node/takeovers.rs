@@ -3,8 +3,10 @@
 use std::{cell::Cell, time::Duration};
 
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
-use kv_client::internals::{Takeovers as _, witnesses};
-use kv_client::{Client, ErrorKind, prefix};
+use kv_client::{
+    Client, ErrorKind, prefix,
+    tools::{Takeovers as _, witnesses},
+};
 use kv_test_client::{FrontEnd, Op, Session};
 use kv_testbed::{Cluster, Links, Setup, client_addr, eventually, peer_addr, until};
 use kv_types::takeover::Leases;

@@ -228,7 +228,6 @@ impl Store {
 
     /// Returns whether [`begin_promised_run`](Store::begin_promised_run) would neither wait nor do I/O, and a small run would
     /// not fill the memtables.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_headroom(&self) -> bool {
         self.inner().has_headroom()
@@ -498,7 +497,6 @@ impl Store {
     ///
     /// # Errors
     /// `NoSpace`: nothing has changed; `Io`, `Poisoned`, `Closed`.
-    #[doc(hidden)]
     pub fn set_formats(&self, formats: Formats) -> Result<()> {
         let inner = self.inner();
         let mut catalog = inner.catalog.lock();
@@ -516,7 +514,6 @@ impl Store {
     }
 
     /// Returns the current format version.
-    #[doc(hidden)]
     #[must_use]
     pub fn formats(&self) -> Formats {
         self.inner().catalog.lock().formats()

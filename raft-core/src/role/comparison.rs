@@ -52,7 +52,6 @@ impl Comparisons {
     }
 }
 
-#[doc(hidden)]
 impl Raft {
     /// Like [`resign_when_slow`](Self::resign_when_slow), but only for a successor that the driver has found to be faster.
     pub const fn resign_when_outpaced(&mut self) {

@@ -126,7 +126,6 @@ impl Raft {
 
     /// Returns how long a write of `bytes` takes to commit if it is admitted at the limit of
     /// [`proposal_capacity`](Self::proposal_capacity).
-    #[doc(hidden)]
     #[must_use]
     pub fn congested_commit_time(&self, bytes: usize) -> Option<Duration> {
         let uncommitted = self.uncommitted()?;

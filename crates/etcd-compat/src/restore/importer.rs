@@ -14,7 +14,7 @@ use std::{
 
 use etcd_wire::{backend::Backend, bolt::Database, member::DATABASE_PATH};
 use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
-use kv_client::{Client, import_once};
+use kv_client::{Client, tools::import_once};
 use kv_replica::SEED_VERSION;
 use kv_service::{BackgroundJob, Op, Service};
 use kv_state::{FIRST_REVISION, identity::IDENTITY_FILE, level::Level};

@@ -1,6 +1,5 @@
 //! [`MemberDirectory`]: the directory `member/` of an etcd that was stopped or freshly restored.
 
-#[doc(hidden)]
 pub mod founding;
 mod membership;
 mod v2;
@@ -54,7 +53,6 @@ const USE_A_SNAPSHOT: &str = "start etcd on this directory, stop its clients, wr
     `etcdctl snapshot save`, and `etcdutl snapshot restore` into an empty directory";
 
 /// The position of a database in its member's log.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct LogEnd {
     /// The index of the last entry that the database includes.
@@ -91,7 +89,9 @@ impl MemberDirectory {
     }
 
     /// Like [`open`](Self::open), but accepts a database that is behind its log.
-    #[doc(hidden)]
+    ///
+    /// # Errors
+    /// The directory cannot be read, or is damaged.
     pub fn open_incomplete(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<(Self, LogEnd)> {
         let in_database =
             |error: io::Error| io::Error::new(error.kind(), format!("{DATABASE_PATH}: {error}"));

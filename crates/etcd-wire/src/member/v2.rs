@@ -96,7 +96,6 @@ impl Keys {
 /// Lists the keys of API v2 in `data_dir`, whether or not etcd serves that API. etcd may be running.
 ///
 /// Comparisons are not evaluated, so a key may be listed until it has been deleted without one.
-#[doc(hidden)]
 #[must_use]
 pub fn v2_keys(data_dir: &Path, wal_dir: &Path, now: SystemTime) -> Vec<String> {
     let snapshot = newest_store(&data_dir.join("member/snap"), |index, store| {

@@ -204,7 +204,6 @@ fn next_record(file: &mut impl Read) -> io::Result<Option<Record>> {
 }
 
 /// Returns the id of the member whose log is in `dir`. It reads only a header, so etcd may be running.
-#[doc(hidden)]
 #[must_use]
 pub fn wal_owner(dir: &Path) -> Option<u64> {
     let paths = fs::read_dir(dir).ok()?.flatten().map(|entry| entry.path());

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::TryStreamExt as _;
 use kv_client::{
     Client, Effect, Error, ErrorKind, all,
-    internals::{LeaseHistory as _, mismatch},
+    tools::{LeaseHistory as _, mismatch},
 };
 use kv_types::{Change, KeyRange, Response, WatchRequest};
 use tokio::time::timeout;

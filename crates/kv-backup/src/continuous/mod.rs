@@ -49,7 +49,7 @@ mod verify;
 use std::time::Duration;
 
 use chrono::{DateTime, Local, SecondsFormat};
-use kv_client::internals::system_time;
+use kv_client::tools::system_time;
 use kv_types::unix_ms;
 
 pub use self::{

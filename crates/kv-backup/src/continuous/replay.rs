@@ -6,7 +6,7 @@
 use std::pin::pin;
 
 use futures::StreamExt as _;
-use kv_client::internals::Point;
+use kv_client::tools::Point;
 
 use super::catalog::{Catalog, checked};
 use super::clocks::SKEW_MAX_MS;

@@ -2,7 +2,7 @@
 
 use std::{mem, time::Duration};
 
-use kv_client::{Client, ErrorKind, internals::Backoff};
+use kv_client::{Client, ErrorKind, tools::Backoff};
 use kv_types::BackupReport;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};

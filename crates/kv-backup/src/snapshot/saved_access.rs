@@ -10,7 +10,7 @@
 //!
 //! A limit without a prefix or a user is a default. `limits` is left out if there are none.
 
-use kv_client::{Client, Effect, Error, ErrorKind, internals::LOGIN_HINT};
+use kv_client::{Client, Effect, Error, ErrorKind, tools::LOGIN_HINT};
 use kv_formats::jsonl::{Fields, Object};
 use kv_types::{
     AccessBackup, Limit, Permission, Redacted, Resource, RoleReport, Subject, UserBackup,

@@ -10,7 +10,7 @@ use std::time::SystemTime;
 use futures::{Stream, StreamExt as _, stream};
 use kv_client::{
     Client, all,
-    internals::{LeaseHistory as _, system_time},
+    tools::{LeaseHistory as _, system_time},
 };
 use kv_types::{IMPORT_MARKER, Protection, RESTORE_MARKER, health::Health, unix_ms};
 

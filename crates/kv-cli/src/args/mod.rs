@@ -26,7 +26,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub(crate) use kv_client::internals::DEFAULT_ENDPOINTS;
+pub(crate) use kv_client::tools::DEFAULT_ENDPOINTS;
 
 use clap::error::ErrorKind as UsageKind;
 use clap::parser::ValueSource;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kv_client::{
     Credentials, Error, ErrorKind,
-    internals::{LOGIN_HINT, TOKEN},
+    tools::{LOGIN_HINT, TOKEN},
 };
 use kv_net::tls::{Certificate, Holder};
 use kv_types::{LoginRefusal, show_name, units::Warning};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_client::{
     Client, Conditional, Deleted, Error, ErrorKind, VALUE_BYTES_MAX, Written,
-    internals::{bytes_text, read_together, value_too_large},
+    tools::{bytes_text, read_together, value_too_large},
 };
 use kv_formats::jsonl::Object;
 use kv_types::{KeyValue, units::counted};

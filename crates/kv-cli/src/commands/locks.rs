@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kv_client::{
     Client, ErrorKind,
-    internals::{Kind, queues},
+    tools::{Kind, queues},
 };
 use kv_formats::jsonl::Object;
 use kv_types::{KeyValue, units::Warning};

@@ -52,7 +52,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_client::{
     Client, ClientBuilder, ClusterStatus, Consistency, Error, NodeReport,
-    internals::{Point, TlsFiles},
+    tools::{Point, TlsFiles},
 };
 use kv_net::Connector;
 use kv_types::{KeyRange, NodeReply, Survey};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kv_client::{ClusterStatus, NodeReport, internals::Contact};
+use kv_client::{ClusterStatus, NodeReport, tools::Contact};
 use kv_types::{
     NodeStatus,
     health::{Health, STUCK, SWITCHING},
@@ -304,7 +304,7 @@ fn print_details(output: &mut Output, status: &ClusterStatus) -> Result<(), Fail
 
 #[cfg(test)]
 mod tests {
-    use kv_client::internals::from_statuses as cluster;
+    use kv_client::tools::from_statuses as cluster;
     use kv_types::Role;
 
     use super::*;

@@ -133,7 +133,7 @@ fn listed(ids: &[String]) -> String {
 mod tests {
     use std::assert_matches;
 
-    use kv_client::internals::from_statuses;
+    use kv_client::tools::from_statuses;
     use kv_types::{NodeStatus, Role, StorageState};
 
     use super::*;

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use kv_client::{ClusterStatus, NodeReport, internals::Contact};
+use kv_client::{ClusterStatus, NodeReport, tools::Contact};
 use kv_formats::jsonl::Object;
 use kv_types::{
     NodeStatus, Role, StorageState,

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use kv_client::{
     Credentials, Effect, Error, ErrorKind,
-    internals::{Transport, secret_withheld},
+    tools::{Transport, secret_withheld},
 };
 use kv_net::{Connector, first_success};
 use serde::Deserialize;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use kv_client::{
     Client, all,
-    internals::as_sent,
+    tools::as_sent,
     transaction::{
         Committed, Operation, OperationResult, Subject, count, delete, delete_range, each_of,
         either, get, key, put, range,

@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use kv_client::{
     Client, ClusterStatus, NodeReport,
-    internals::{first_release, node_summary},
+    tools::{first_release, node_summary},
 };
 use kv_formats::jsonl::Object;
 use kv_types::units::Warning;

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::process::Stdio;
 
 use futures::{StreamExt as _, future::OptionFuture};
-use kv_client::{WatchEvent, internals::Point, only};
+use kv_client::{WatchEvent, only, tools::Point};
 use kv_formats::jsonl::Object;
 use kv_types::{Change, KeyValue};
 use tokio::io::AsyncWriteExt as _;

@@ -41,13 +41,10 @@ pub struct Certificate {
     /// The period in which it is valid.
     pub validity: Validity,
     /// The facts that revocations refer to.
-    #[doc(hidden)]
     pub subject: Subject,
     /// The CA at the top of its chain, as [`TlsReport`](kv_types::TlsReport) names it.
-    #[doc(hidden)]
     pub issuer: String,
     /// Whether it is the certificate of a CA.
-    #[doc(hidden)]
     pub is_ca: bool,
 }
 
@@ -102,7 +99,6 @@ impl Certificate {
     ///
     /// # Errors
     /// Fails if the file is unreadable or holds no valid certificate.
-    #[doc(hidden)]
     pub fn read(file: &Path) -> Result<Self, TlsError> {
         Self::new(&certificates(file)?).map_err(|error| unusable(file, &error))
     }

@@ -40,9 +40,7 @@ pub use rustls;
 #[cfg(feature = "authority")]
 pub use self::authority::{Authority, self_sign};
 #[cfg(feature = "authority")]
-#[doc(hidden)]
 pub use self::rotation::Rotation;
-#[doc(hidden)]
 pub use self::trusted::TrustedCas;
 pub use self::{
     certificate::{Certificate, Validity, host_of, is_loopback},

@@ -29,7 +29,6 @@ pub struct Verifier {
     /// The certificates that are refused.
     pub revocations: Option<Arc<Revocations>>,
     /// The CAs that replace those of this verifier for its open connections.
-    #[doc(hidden)]
     pub trusted: Option<Arc<TrustedCas>>,
     /// Unless empty, a certificate must have one of these common names.
     pub allowed_common_names: Vec<String>,
@@ -83,7 +82,6 @@ impl Verifier {
     }
 
     /// Returns the CAs, as [`TlsReport`](kv_types::TlsReport) names them.
-    #[doc(hidden)]
     #[must_use]
     pub fn authorities(&self) -> Vec<String> {
         let parsed = self.roots.certificates.iter().filter_map(|der| parse(der).ok());

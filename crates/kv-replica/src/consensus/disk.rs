@@ -171,7 +171,6 @@ impl<W> Consensus<W> {
     }
 
     /// Returns the cause of [`Admission::Full`].
-    #[doc(hidden)]
     pub fn full_error(&self) -> Option<Fault> {
         // The next leader may have space.
         let stays = || self.raft.status().transferring_to.is_none() && !self.is_about_to_leave();

@@ -71,7 +71,6 @@ impl<W> Consensus<W> {
     }
 
     /// See [`Raft::has_committed`].
-    #[doc(hidden)]
     #[must_use]
     pub fn has_committed(&self, pos: raft_core::LogPos) -> Option<bool> {
         self.raft.has_committed(pos)

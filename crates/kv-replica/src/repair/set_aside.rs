@@ -11,7 +11,7 @@ use std::{
 use lsm_store::{Executor, Options, Store, vfs::Vfs};
 use parking_lot::Mutex;
 use raft_core::LogPos;
-use raft_log::internals::SalvagedLog;
+use raft_log::parts::SalvagedLog;
 
 use crate::{
     directories::{DAMAGED_DIR, LOG_DIR, STORE_DIR},

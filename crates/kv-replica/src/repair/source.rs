@@ -12,7 +12,7 @@ use lsm_store::{
 use raft_core::{Entry, LogIndex, LogPos, codec};
 use raft_log::{
     LogReader,
-    internals::{SalvagedLog, implies_link},
+    parts::{SalvagedLog, implies_link},
 };
 
 use crate::repair::set_aside::SetAside;

@@ -7,7 +7,7 @@ use std::{path::Path, sync::Arc};
 use kv_state::{identity::Identity, level::Level};
 use lsm_store::vfs::{Vfs, VfsLock};
 use raft_core::LogPos;
-use raft_log::internals::{LogOptions, open};
+use raft_log::parts::{LogOptions, open};
 
 use crate::{config::StorageConfig, directories::LOG_DIR};
 

@@ -44,7 +44,7 @@ use lsm_store::{
 use raft_core::{LogIndex, LogPos, Membership, Micros, NodeId, Raft, StartError, codec};
 use raft_log::{
     FetchError, LogReader, LogWriter,
-    internals::{LogOptions, LogState, OpenedLog, SummaryFile},
+    parts::{LogOptions, LogState, OpenedLog, SummaryFile},
 };
 
 use crate::{
@@ -339,7 +339,7 @@ struct OpenContext<'a> {
 #[derive(Debug)]
 struct LevelFormats(IdentityFile);
 
-impl raft_log::internals::FormatSource for LevelFormats {
+impl raft_log::parts::FormatSource for LevelFormats {
     fn formats(&self) -> lsm_store::formats::Formats {
         self.0.get().level.formats()
     }
@@ -361,7 +361,7 @@ impl OpenContext<'_> {
         let log_options = log_options(config, identity, seed, first, helper);
         let log_dir = data_dir.join(LOG_DIR);
         let opened =
-            raft_log::internals::open(Arc::clone(vfs), &log_dir, log_options, Arc::clone(lock))?;
+            raft_log::parts::open(Arc::clone(vfs), &log_dir, log_options, Arc::clone(lock))?;
         let Some(log) = opened else {
             return Err(IdentityError::LogLost { dir: data_dir.to_owned() }.into());
         };

@@ -39,7 +39,7 @@ use raft_core::{
 };
 use raft_log::{
     FetchError, LogDone, LogJob,
-    internals::{LogState, OpenedLog, SalvagedLog, read_ballot, read_summary},
+    parts::{LogState, OpenedLog, SalvagedLog, read_ballot, read_summary},
 };
 
 use crate::{
@@ -172,7 +172,7 @@ impl Damaged<'_> {
     fn open_log(&self) -> Result<Option<OpenedLog>, Error> {
         let options = log_options(self.config, self.identity, self.seed, None, false);
         let dir = self.dir.join(LOG_DIR);
-        raft_log::internals::open(Arc::clone(self.vfs), &dir, options, Arc::clone(self.lock))
+        raft_log::parts::open(Arc::clone(self.vfs), &dir, options, Arc::clone(self.lock))
     }
 
     /// Replaces the engine, given that the log is intact.
@@ -339,7 +339,7 @@ impl Damaged<'_> {
         let new = self.dir.join(NEW_LOG_DIR);
         let options = log_options(self.config, self.identity, self.seed, Some(first), false);
         let opened =
-            raft_log::internals::open(Arc::clone(self.vfs), &new, options, Arc::clone(self.lock))?;
+            raft_log::parts::open(Arc::clone(self.vfs), &new, options, Arc::clone(self.lock))?;
         if let Some(mut log) = opened.filter(|_| !entries.is_empty()) {
             let (seq, append) = (PersistSeq(1), entries.into());
             let write = WriteOp { seq, ballot: None, truncate_from: None, append, commit_hint };

@@ -25,7 +25,7 @@ use lsm_store::{
     vfs::{Vfs, VfsLock},
 };
 use raft_core::{Membership, NodeId, codec};
-use raft_log::internals::SUMMARY_FILE;
+use raft_log::parts::SUMMARY_FILE;
 
 use crate::directories::{DAMAGED_DIR, LOG_DIR, SNAPSHOT_DIR, STORE_DIR, remove_entries};
 use crate::halted::HALTED_FILE;

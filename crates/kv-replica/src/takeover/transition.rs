@@ -9,7 +9,7 @@ use raft_core::{
     Attributes, Ballot, Body, Entry, LogPos, Membership, MembershipError, Micros, NodeId,
     PersistSeq, Quarantine, Term, Voters, WriteOp,
 };
-use raft_log::{LogDone, LogJob, internals::LogState};
+use raft_log::{LogDone, LogJob, parts::LogState};
 
 use super::{Fork, Lineage, Record, Transition};
 use crate::{
@@ -155,7 +155,7 @@ impl StoppedNode<'_> {
             ..LogState::bootstrap(Membership::unknown())
         };
         let options = log_options(config, identity, seed, Some(empty), false);
-        raft_log::internals::open(Arc::clone(vfs), &dir.join(LOG_DIR), options, lock)?;
+        raft_log::parts::open(Arc::clone(vfs), &dir.join(LOG_DIR), options, lock)?;
         Ok(())
     }
 

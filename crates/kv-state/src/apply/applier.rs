@@ -225,7 +225,6 @@ impl Applier {
 
     /// Like [`handle`](Self::handle), but passes each response through `filter` before it builds the next one. Together, the
     /// responses of a job may not fit in memory.
-    #[doc(hidden)]
     pub fn handle_with<W>(
         &mut self,
         job: ApplyJob<W>,

@@ -45,7 +45,6 @@ pub(super) struct LoggedLimits {
 
 impl Applier {
     /// Returns whether a prefix lacks the count of [`StateReader::count_prefixes`](crate::StateReader::count_prefixes).
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_counting_prefixes(&self) -> bool {
         self.limits.is_counting()

@@ -19,7 +19,6 @@ impl Applier {
     /// Returns whether `job`, if it runs next, only writes a few single keys, and finds all that it reads in memory.
     ///
     /// A block can still leave memory in the microseconds before the job runs. The job then reads it from its file as usual.
-    #[doc(hidden)]
     pub fn is_quick<W>(&self, job: &ApplyJob<W>) -> bool {
         let ApplyJob::Entries { entries, .. } = job else { return false };
         if entries.len() > ENTRIES_MAX || self.has_deferred_work() || !self.store.has_headroom() {

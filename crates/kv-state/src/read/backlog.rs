@@ -76,7 +76,6 @@ pub(super) fn hash_of(ranges: &[KeyRange]) -> u64 {
 
 impl StateReader {
     /// Frees the sorted history, with the disk space and the old values that it holds.
-    #[doc(hidden)]
     pub fn forget_backlog(&self) {
         let mut state = self.backlog.state.lock();
         let old = std::mem::take(&mut *state);

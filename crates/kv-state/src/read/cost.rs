@@ -215,7 +215,6 @@ impl Footprint {
 impl StateReader {
     /// Returns whether the response to a write could exceed `limit` bytes in the current state. It reads no value, and counts both
     /// branches of a transaction. A failed read counts as nothing: the applier reports it.
-    #[doc(hidden)]
     pub fn may_return_more(&self, command: Bytes, return_previous: bool, limit: usize) -> bool {
         let Ok(command::Command { operation, .. }) = command::decode(command) else { return false };
         let (view, _revision) = self.newest();

@@ -58,7 +58,6 @@ pub struct HistoryPin {
 
 impl HistoryPin {
     /// Returns the revision after which the events are kept.
-    #[doc(hidden)]
     #[must_use]
     pub const fn revision(&self) -> u64 {
         self.revision
@@ -264,7 +263,6 @@ impl StateReader {
     }
 
     /// Pins the history after an earlier revision, unless it is compacted.
-    #[doc(hidden)]
     pub fn pin_history_after(&self, revision: u64) -> Option<HistoryPin> {
         Some(HistoryPin { view: self.view_of(revision).ok()?, revision })
     }

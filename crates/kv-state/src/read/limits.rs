@@ -28,7 +28,6 @@ impl StateReader {
     ///
     /// # Errors
     /// `Storage`.
-    #[doc(hidden)]
     pub fn limits(&self) -> Result<Vec<(Limit, Option<u64>)>, Fault> {
         Ok(LimitTable::load(&self.newest().0).map_err(|error| self.storage(&error))?.list())
     }
@@ -55,7 +54,6 @@ impl StateReader {
     ///
     /// # Errors
     /// `Storage`, if none of them can be read.
-    #[doc(hidden)]
     pub fn count_prefixes(&self, is_cancelled: &dyn Fn() -> bool) -> Result<Option<Bytes>, Fault> {
         let view = self.newest().0;
         let table = LimitTable::load(&view).map_err(|error| self.storage(&error))?;
@@ -80,7 +78,6 @@ impl StateReader {
     }
 
     /// Returns the total size of the values of `keys`. May block on the disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn value_bytes(&self, keys: &[Bytes]) -> usize {
         let view = self.newest().0;

@@ -39,6 +39,9 @@ impl StateReader {
     }
 
     /// Returns whether a native lock with the name of an etcd lock has a client without a key in that lock's `queue`.
+    ///
+    /// # Errors
+    /// `Storage`.
     pub fn has_hidden_lock(&self, queue: &[u8]) -> Result<bool, Fault> {
         let Some(native) = self.lock_key_in(&other_lock_queue(queue))? else { return Ok(false) };
         let twin = [queue, format!("/{:x}", native.lease).as_bytes()].concat();

@@ -186,7 +186,6 @@ impl StateReader {
     }
 
     /// Returns a reader that also sees the compacted history that backups hold.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_held_history(&self) -> Self {
         Self { reads_held: true, ..self.clone() }
@@ -205,7 +204,6 @@ impl StateReader {
     }
 
     /// Returns the backups on record, and the incarnation. Does no I/O.
-    #[doc(hidden)]
     #[must_use]
     pub fn backups(&self) -> Backups {
         let state = visible_state(&self.store.now());
@@ -213,7 +211,6 @@ impl StateReader {
     }
 
     /// Returns the Unix time of the last applied entry in milliseconds, according to the leader's clock, if that was logged.
-    #[doc(hidden)]
     #[must_use]
     pub fn applied_unix_ms(&self) -> Option<u64> {
         let state = visible_state(&self.store.now());
@@ -250,7 +247,6 @@ impl StateReader {
     }
 
     /// Sets the disk space that temporary files must leave free.
-    #[doc(hidden)]
     pub fn set_disk_reserve(&self, bytes: u64) {
         self.disk_reserve.store(bytes, Ordering::Relaxed);
     }

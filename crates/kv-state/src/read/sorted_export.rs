@@ -19,7 +19,6 @@ use crate::{
 };
 
 /// The state at one revision, with each item in the caller's encoding.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct SortedExport {
     source: Source,
@@ -44,7 +43,6 @@ impl StateReader {
     ///
     /// # Errors
     /// The store cannot be read, or the export is no longer wanted.
-    #[doc(hidden)]
     pub fn export_sorted(
         &self,
         encode: fn(KeyValue) -> Vec<u8>,

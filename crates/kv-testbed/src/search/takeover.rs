@@ -9,9 +9,8 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, future::join_all};
 use kv_client::{
-    Client, WatchEvent,
-    internals::{Takeovers as _, witnesses},
-    prefix,
+    Client, WatchEvent, prefix,
+    tools::{Takeovers as _, witnesses},
 };
 use kv_runtime::select;
 use kv_types::takeover::Leases;

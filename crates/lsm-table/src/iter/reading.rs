@@ -17,7 +17,6 @@ pub enum FillCache {
 
 impl FillCache {
     /// Returns whether a block is added to the cache.
-    #[doc(hidden)]
     pub fn fills(self, has_room: impl FnOnce() -> bool) -> bool {
         match self {
             Self::WhileRoom => has_room(),

@@ -21,7 +21,6 @@ mod pool;
 mod real;
 
 pub use mem::{CrashPolicy, DataLoss, Fault, FaultKind, FaultWhen, MemVfs, NameLoss, OpSet};
-#[doc(hidden)]
 pub use pool::FilePool;
 pub use real::RealVfs;
 

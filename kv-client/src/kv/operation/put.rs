@@ -132,7 +132,7 @@ impl Put {
         self.lease_id(lease.id())
     }
 
-    #[doc(hidden)]
+    /// Attaches the key to the lease with this id. For [tools](crate::tools).
     pub const fn lease_id(mut self, id: u64) -> Self {
         self.lifetime = Lifetime::Lease(id);
         self
@@ -140,7 +140,15 @@ impl Put {
 
     /// Replaces a value that was read before, if it has not changed since then. The key keeps its lease, unless this put
     /// sets one.
-    #[doc(hidden)]
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// kv.put("mode", "on").await?;
+    /// let found = kv.get("mode").await?.ok_or("it was written just now")?;
+    /// assert!(kv.put("mode", "off").replacing(&found).await?.is_applied());
+    /// assert!(!kv.put("mode", "auto").replacing(&found).await?.is_applied());
+    /// # Ok(()) });
+    /// ```
     pub fn replacing(self, found: &KeyValue) -> ConditionalPut {
         let keeps_lease =
             found.lease != 0 && matches!(self.lifetime, Lifetime::Never | Lifetime::Kept);

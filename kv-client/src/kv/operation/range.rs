@@ -55,8 +55,7 @@ impl Cursor {
         Self { rest: rest_after(range, last, reverse), reverse, revision }
     }
 
-    /// Returns the rest of the range.
-    #[doc(hidden)]
+    /// Returns the rest of the range. For [tools](crate::tools).
     pub const fn rest(&self) -> &KeyRange {
         &self.rest
     }

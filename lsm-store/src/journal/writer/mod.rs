@@ -235,7 +235,6 @@ impl Journal {
 
     /// Raises the format version. The next record starts a segment in that version. A journal opens with the newest
     /// version among its segments, so the change persists once a record has been written.
-    #[doc(hidden)]
     pub fn set_formats(&mut self, formats: Formats) {
         self.formats = self.formats.max(formats);
     }
@@ -247,8 +246,10 @@ impl Journal {
         self.end_segment = self.tail.as_ref().is_some_and(|tail| tail.end >= enough);
     }
 
-    /// Starts a new segment now, however small the current one is. The arguments and errors are those of [`Journal::append`].
-    #[doc(hidden)]
+    /// Starts a new segment now, however small the current one is. The arguments are those of [`Journal::append`].
+    ///
+    /// # Errors
+    /// As [`Journal::append`].
     pub fn roll(&mut self, sequence: u64, head: &mut dyn FnMut(&mut Vec<u8>)) -> Result<()> {
         self.end_segment = true;
         let rolled = self.reserve(record_bytes(0), sequence, head);
@@ -371,8 +372,10 @@ impl Journal {
         self.poison_on_error(removed)
     }
 
-    /// Waits until the files of the removed segments are deleted. Fails if one cannot be.
-    #[doc(hidden)]
+    /// Waits until the files of the removed segments are deleted.
+    ///
+    /// # Errors
+    /// One cannot be deleted.
     pub fn wait_for_removals(&self) -> Result<()> {
         self.maintenance.wait_for_removals();
         self.check_alive()

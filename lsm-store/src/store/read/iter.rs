@@ -77,7 +77,6 @@ impl IterOptions {
     /// Declares that only the first `bytes` of each value are needed, at most the
     /// [`head_bytes`](crate::Separation::head_bytes) of the store. The iterator may then read key blocks instead of
     /// data blocks. Its values, and their lengths, may be truncated to as little as `bytes`.
-    #[doc(hidden)]
     #[must_use]
     pub const fn heads_only(self, bytes: usize) -> Self {
         Self { head_bytes: Some(bytes), ..self }

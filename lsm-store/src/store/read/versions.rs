@@ -188,7 +188,6 @@ impl Versions {
     }
 
     /// Converts the iterator into one that reports sizes, and reads no blob file.
-    #[doc(hidden)]
     #[must_use]
     pub fn sizes(self) -> VersionSizes {
         VersionSizes(Self { blobs: None, ..self })
@@ -245,19 +244,16 @@ impl Versions {
 }
 
 /// Returns whether an iterator reads only memtables, so that a thread which must not block may use it.
-#[doc(hidden)]
 #[must_use]
 pub fn is_in_memory(versions: &Versions) -> bool {
     versions.merge.is_in_memory()
 }
 
 /// The sizes of all versions, in the order of [`Versions`].
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct VersionSizes(Versions);
 
 /// The size of one version.
-#[doc(hidden)]
 #[expect(missing_debug_implementations, reason = "keys and values are user data")]
 pub struct VersionSize<'a> {
     /// The key.

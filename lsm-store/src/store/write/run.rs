@@ -223,7 +223,6 @@ impl Run {
     ///
     /// # Errors
     /// As [`iter`](Run::iter).
-    #[doc(hidden)]
     pub fn iter_with(
         &self,
         partition: PartitionId,

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use kv_client::{
     Client,
-    internals::{FIRST_REVISION, bytes_text},
+    tools::{FIRST_REVISION, bytes_text},
 };
 use kv_types::{BackupReport, IncarnationId};
 use tokio::task::{JoinError, JoinSet};

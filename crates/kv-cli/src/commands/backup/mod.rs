@@ -6,7 +6,7 @@ mod run;
 mod slots;
 mod verify;
 
-use kv_client::internals::system_time;
+use kv_client::tools::system_time;
 
 use crate::args::{Backup, Global};
 use crate::failure::Failure;

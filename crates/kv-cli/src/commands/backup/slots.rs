@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use kv_backup::{continuous::time_text, slot_name};
-use kv_client::{Client, Effect, Error, ErrorKind, internals::bytes_text};
+use kv_client::{Client, Effect, Error, ErrorKind, tools::bytes_text};
 use kv_formats::jsonl::Object;
 use kv_types::{BackupChange, BackupStatus, Backups, Incarnation, Response, unix_ms};
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use kv_backup::continuous::{self, Destination, Period, Report, time_text};
-use kv_client::internals::{bytes_text, system_time};
+use kv_client::tools::{bytes_text, system_time};
 use kv_formats::jsonl::Object;
 use kv_types::units::{Warning, counted, show_duration};
 

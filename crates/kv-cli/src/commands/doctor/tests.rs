@@ -1,6 +1,6 @@
 //! The findings for given reports.
 
-use kv_client::internals::from_statuses;
+use kv_client::tools::from_statuses;
 use kv_types::{NodeStatus, StorageState};
 
 use super::*;

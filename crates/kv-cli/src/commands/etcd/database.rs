@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use etcd_wire::{backend::Backend, bolt::Database};
-use kv_client::internals::{Copy, FIRST_REVISION, ImportError};
+use kv_client::tools::{Copy, FIRST_REVISION, ImportError};
 use kv_types::{ChangeLog, units::Warning};
 
 use crate::failure::Failure;

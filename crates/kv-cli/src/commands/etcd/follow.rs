@@ -9,7 +9,7 @@ use etcd_wire::{
     messages::{Event, WatchResponse},
 };
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
-use kv_client::internals::Copy;
+use kv_client::tools::Copy;
 use kv_types::Change;
 use tokio::time::{sleep, timeout};
 

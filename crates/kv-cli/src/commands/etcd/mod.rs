@@ -25,7 +25,7 @@ use futures::future::OptionFuture;
 use kv_backup::snapshot::Input;
 use kv_client::{
     Client,
-    internals::{Copy, FIRST_REVISION, HOLD_TTL},
+    tools::{Copy, FIRST_REVISION, HOLD_TTL},
 };
 use kv_formats::jsonl::Object;
 use kv_types::{

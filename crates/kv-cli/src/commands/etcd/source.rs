@@ -21,7 +21,7 @@ use etcd_wire::{
 use futures::{StreamExt as _, stream};
 use kv_client::{
     Effect, Error, ErrorKind,
-    internals::{Transport, secret_withheld},
+    tools::{Transport, secret_withheld},
 };
 use kv_net::{
     Io,

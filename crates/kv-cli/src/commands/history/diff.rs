@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_client::internals::Point;
+use kv_client::tools::Point;
 use kv_types::{Change, KeyValue};
 
 use super::source::{History, Stamps};

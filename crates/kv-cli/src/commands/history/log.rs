@@ -1,6 +1,6 @@
 //! `log`: the changes to keys, with their time and author.
 
-use kv_client::{ErrorKind, Stamp, internals::Point};
+use kv_client::{ErrorKind, Stamp, tools::Point};
 use kv_types::{Change, units::Warning};
 
 use super::previous::Previous;

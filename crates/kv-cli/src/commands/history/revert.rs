@@ -1,6 +1,6 @@
 //! `revert`: undoes changes, as a new revision. Each of Kubernetes' objects gets one of its own.
 
-use kv_client::{Client, Effect, Error, ErrorKind, internals::Point, transaction as txn};
+use kv_client::{Client, Effect, Error, ErrorKind, tools::Point, transaction as txn};
 use kv_formats::jsonl::Object;
 use kv_types::{KeyRange, Relation, units::counted};
 

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_backup::continuous::{self, Destination, Values};
-use kv_client::{Client, Consistency, Error, ErrorKind, Stamp, WatchEvent, internals::Point};
+use kv_client::{Client, Consistency, Error, ErrorKind, Stamp, WatchEvent, tools::Point};
 use kv_types::{Change, KeyRange, KeyValue, STAMPS_MAX};
 
 use crate::args::{FromBackup, Global};

@@ -34,7 +34,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use kv_client::{Client, Effect, Error, ErrorKind, internals::native_lock_of};
+use kv_client::{Client, Effect, Error, ErrorKind, tools::native_lock_of};
 use kv_formats::jsonl::{Object, lines};
 use kv_types::{lock_queue, units::Warning};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};

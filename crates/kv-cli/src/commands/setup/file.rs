@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kv_client::internals::read_password;
+use kv_client::tools::read_password;
 use kv_types::{BACKUP, OPERATOR, Permission, READER, ROOT, Secret, show_name};
 use serde::Deserialize;
 

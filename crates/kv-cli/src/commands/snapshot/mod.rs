@@ -102,7 +102,7 @@ struct Done {
 impl Done {
     fn narrate(&self, what: &str) {
         let Totals { keys, leases, .. } = self.totals;
-        let (revision, bytes) = (self.revision, kv_client::internals::bytes_text(self.bytes));
+        let (revision, bytes) = (self.revision, kv_client::tools::bytes_text(self.bytes));
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,

@@ -5,7 +5,7 @@
 use kv_backup::snapshot::{SavedAccess, counts};
 use kv_client::{
     Client, Effect, Error, ErrorKind,
-    internals::{LOGIN_HINT, mismatch},
+    tools::{LOGIN_HINT, mismatch},
 };
 use kv_types::{AccessBackup, AccessChange, Response, RestoreMode, WriteOperation, units::Warning};
 

@@ -9,7 +9,7 @@ use kv_backup::{
 };
 use kv_client::{
     Client, ErrorKind,
-    internals::{Takeovers as _, witnesses},
+    tools::{Takeovers as _, witnesses},
 };
 use kv_formats::jsonl::{Object, exported};
 use kv_types::{

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use kv_client::{
     Client, ClusterStatus,
-    internals::{Takeovers as _, witnesses},
+    tools::{Takeovers as _, witnesses},
 };
 use kv_types::{Role, takeover::MemberReport, units::show_duration};
 

@@ -7,7 +7,7 @@ mod status;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use kv_client::{ClusterStatus, NodeReport, internals::Contact};
+use kv_client::{ClusterStatus, NodeReport, tools::Contact};
 use kv_net::tls::{Authority, Holder, TlsError, host_of};
 use kv_types::{NAME_BYTES_MAX, is_valid_name, units::Warning};
 use raft_core::NodeId;

@@ -64,7 +64,6 @@ impl LiveAccess {
     }
 
     /// Returns the current limits of the users.
-    #[doc(hidden)]
     #[inline]
     pub fn limits(&self) -> Guard<Arc<UserLimits>> {
         self.0.limits.load()

@@ -34,7 +34,6 @@ impl Access {
     }
 
     /// Like [`has_ended`](Self::has_ended), for a token that may have a nonce.
-    #[doc(hidden)]
     #[inline]
     pub fn has_login_ended(&self, token: TokenId, nonce: Option<u64>) -> bool {
         self.has_ended(token)
@@ -44,7 +43,6 @@ impl Access {
     }
 
     /// Returns whether one more logout at `now_ms` would sign the user out everywhere.
-    #[doc(hidden)]
     pub fn is_last_logout(&self, user: UserId, now_ms: u64, level: Level) -> bool {
         self.count_ended(user, now_ms) >= ended_of_user_max(level)
     }
