@@ -95,7 +95,7 @@ impl Backend {
             Ok(())
         })?;
         let digest = digest.finish();
-        Ok((revision, digest.as_ref().iter().take(16).map(|byte| format!("{byte:02x}")).collect()))
+        Ok((revision, digest.as_ref().first_chunk::<16>().map(hex::encode).unwrap_or_default()))
     }
 }
 

@@ -7,7 +7,6 @@
 //! before that sync is reported, so it covers every applied entry. If it cannot be rewritten, it is removed.
 
 use std::{
-    fmt::Write as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -62,12 +61,9 @@ impl SummaryFile {
 
     fn write(&self, state: &LogState) -> Result<(), Error> {
         let (vfs, path) = (&*self.vfs, self.data_dir.join(SUMMARY_FILE));
-        let (mut head, mut hex) = (Vec::new(), String::new());
+        let mut head = Vec::new();
         encode_head_into(state, &mut head);
-        for byte in head {
-            write!(hex, "{byte:02x}").expect("writing to a string cannot fail");
-        }
-        match small_file::write(vfs, &path, SUMMARY_FILE, VERSION, &[(FIELD, hex)]) {
+        match small_file::write(vfs, &path, SUMMARY_FILE, VERSION, &[(FIELD, hex::encode(head))]) {
             Ok(()) => Ok(()),
             Err(error) => {
                 tracing::warn!(target: "kv_replica::raft_log::summary_file", %error, "cannot keep a second copy of the membership");
@@ -85,9 +81,5 @@ impl SummaryFile {
 pub fn read(vfs: &dyn Vfs, data_dir: &Path) -> Option<LogState> {
     let mut fields =
         small_file::read(vfs, &data_dir.join(SUMMARY_FILE), SUMMARY_FILE, VERSION).ok()??;
-    let bytes = |hex: &str| {
-        let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
-        (0..hex.len()).step_by(2).map(byte).collect::<Option<Vec<u8>>>()
-    };
-    decode_head(fields.take(FIELD, bytes).ok()?.into()).ok()
+    decode_head(fields.take(FIELD, |text| hex::decode(text).ok()).ok()?.into()).ok()
 }

@@ -77,7 +77,7 @@ pub fn snapshot_file(members: &[Member]) -> (String, Vec<u8>) {
     let index = members.len() as u64;
     let metadata = Some(SnapshotMetadata { members: voters(members), index, term: TERM });
     let data = RaftSnapshot { v2_store: v2_store(members).to_string(), metadata }.encode_to_vec();
-    let file = SnapshotFile { crc: wal::crc32c(0, &data), data };
+    let file = SnapshotFile { crc: crc32c::crc32c(&data), data };
     (format!("{TERM:016x}-{index:016x}.snap"), file.encode_to_vec())
 }
 

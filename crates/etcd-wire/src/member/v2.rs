@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::{
     founding::{RaftSnapshot, SnapshotFile},
-    wal::{Wal, crc32c},
+    wal::Wal,
 };
 
 /// The directory of the store that holds the users' keys. The members are in `/0`.
@@ -47,7 +47,7 @@ pub(super) fn newest_store<T>(dir: &Path, decode: impl Fn(u64, &Value) -> Option
     paths.iter().rev().find_map(|path| {
         let file = SnapshotFile::decode(&*fs::read(path).ok()?)
             .ok()
-            .filter(|it| crc32c(0, &it.data) == it.crc)?;
+            .filter(|it| crc32c::crc32c(&it.data) == it.crc)?;
         let snapshot = RaftSnapshot::decode(&*file.data).ok()?;
         decode(snapshot.metadata?.index, &serde_json::from_str(&snapshot.v2_store).ok()?)
     })

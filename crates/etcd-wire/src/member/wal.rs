@@ -13,6 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use crc32c::crc32c_append;
 use prost::Message;
 
 const METADATA: i64 = 1;
@@ -155,24 +156,11 @@ fn damaged(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-/// Continues a CRC-32C.
-pub(super) fn crc32c(crc: u32, bytes: &[u8]) -> u32 {
-    static TABLE: std::sync::LazyLock<[u32; 256]> = std::sync::LazyLock::new(|| {
-        let step = |crc: u32, _bit| (crc >> 1) ^ (0x82F6_3B78 * (crc & 1));
-        std::array::from_fn(|byte| (0..8).fold(u32::try_from(byte).unwrap_or_default(), step))
-    });
-    let table = &*TABLE;
-    !bytes.iter().fold(!crc, |crc, byte| {
-        let [low, ..] = crc.to_le_bytes();
-        (crc >> 8) ^ table.get(usize::from(low ^ byte)).copied().unwrap_or_default()
-    })
-}
-
 /// Encodes a file with these kinds and data of records. `crc` is the checksum of the files before it.
 pub(super) fn encode(mut crc: u32, metadata: &Metadata, records: &[(i64, Vec<u8>)]) -> Vec<u8> {
     let (mut bytes, metadata) = (Vec::new(), metadata.encode_to_vec());
     for (kind, data) in [(CRC, Vec::new()), (METADATA, metadata)].iter().chain(records) {
-        crc = crc32c(crc, data);
+        crc = crc32c_append(crc, data);
         let record = Record { kind: *kind, crc, data: data.clone() }.encode_to_vec();
         let padding = (record.len().next_multiple_of(8) - record.len()) as u64;
         let flags = if padding > 0 { (0x80 | padding) << 56 } else { 0 };
@@ -267,7 +255,7 @@ impl Wal {
             let expected = match crc {
                 None if record.kind == CRC => record.crc,
                 None => return Err(damaged("the header is missing")),
-                Some(crc) => crc32c(crc, &record.data),
+                Some(crc) => crc32c_append(crc, &record.data),
             };
             // A fuzzer cannot guess the checksum.
             if record.crc != expected && !cfg!(fuzzing) {
@@ -336,11 +324,6 @@ mod tests {
             fs::write(dir.path().join(format!("{sequence:016x}-{first:016x}.wal")), bytes).unwrap();
         }
         Wal::read(dir.path(), applied, applied).map(|wal| wal.unapplied.first().copied())
-    }
-
-    #[test]
-    fn checksum_is_castagnoli() {
-        assert_eq!(crc32c(crc32c(0, b"1234"), b"56789"), 0xE306_9283);
     }
 
     #[test]

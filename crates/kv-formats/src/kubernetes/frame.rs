@@ -7,7 +7,7 @@
 
 use std::{borrow::Cow, io::Read as _};
 
-use crc::{CRC_32_ISCSI, Crc};
+use crc32c::{crc32c, crc32c_append};
 use flate2::bufread::DeflateDecoder;
 
 use crate::kubernetes::wire;
@@ -15,8 +15,6 @@ use crate::kubernetes::wire;
 pub(crate) const MAGIC: &[u8] = b"\0k8s";
 /// The API server compresses no larger object.
 const PLAIN_BYTES_MAX: u64 = 1472 << 10;
-
-static CRC32C: Crc<u32> = Crc::<u32>::new(&CRC_32_ISCSI);
 
 /// Returns the object in a frame, unless that is damaged or has an unknown algorithm.
 pub(crate) fn open(frame: &[u8]) -> Option<Cow<'_, [u8]>> {
@@ -40,10 +38,7 @@ pub(crate) fn open(frame: &[u8]) -> Option<Cow<'_, [u8]>> {
 }
 
 fn checksum_of(head: &[u8], body: &[u8]) -> u32 {
-    let mut digest = CRC32C.digest();
-    digest.update(head);
-    digest.update(body);
-    digest.finalize()
+    crc32c_append(crc32c(head), body)
 }
 
 #[cfg(test)]

@@ -31,6 +31,7 @@ mod verifier;
 
 use std::{fmt, io, str::FromStr, time::Duration};
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use raft_core::NodeId;
 use rustls::{CertificateError, crypto::CryptoProvider};
 
@@ -90,11 +91,14 @@ impl FromStr for Holder {
 
 /// Escapes what is not safe in both a URI and a file name.
 fn percent_encode(name: &str) -> String {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b".-_@+:".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    name.bytes().map(encode).collect()
+    const UNSAFE: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'.')
+        .remove(b'-')
+        .remove(b'_')
+        .remove(b'@')
+        .remove(b'+')
+        .remove(b':');
+    utf8_percent_encode(name, UNSAFE).to_string()
 }
 
 fn decode_name(text: &str) -> Option<String> {
