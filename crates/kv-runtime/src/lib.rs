@@ -15,10 +15,7 @@ mod task;
 #[cfg(feature = "threads")]
 pub mod thread;
 
-use std::{
-    hash::{BuildHasher as _, RandomState},
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub use platform::ignores_hangup;
 #[cfg(feature = "threads")]
@@ -74,12 +71,14 @@ pub fn unix_time() -> Duration {
 }
 
 /// Returns a random number for ids and jitter, but not for secrets.
+///
+/// # Panics
+/// If the operating system has no source of them.
 #[must_use]
 pub fn entropy() -> u64 {
     #[cfg(feature = "simulation")]
     if let Some(random) = simulation::with_current(simulation::Process::entropy) {
         return random;
     }
-    // The standard library seeds its hash maps from the operating system.
-    RandomState::new().hash_one(())
+    getrandom::u64().expect("the operating system provides random numbers")
 }

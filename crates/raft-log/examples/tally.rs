@@ -13,7 +13,6 @@
 use std::{
     collections::BTreeMap,
     fs,
-    hash::{BuildHasher as _, RandomState},
     io::Write as _,
     path::{Path, PathBuf},
     sync::Arc,
@@ -160,7 +159,7 @@ pub(crate) async fn run(arguments: &[String]) -> Result {
     let compaction =
         Compaction { trailing_entries: SAVE_EVERY, lag_bytes_max: 1024, ..Compaction::default() };
     let config = Config { compaction: Some(compaction), ..Config::default() };
-    let (seed, started) = (RandomState::new().hash_one(id), Instant::now());
+    let (seed, started) = (getrandom::u64()?, Instant::now());
     let mut raft = Raft::new(id, config, log.recovered(tally.applied)?, seed, Micros(0))?;
 
     let (sender, mut events) = mpsc::channel(1024);

@@ -1,11 +1,6 @@
 //! [`Log`]: opens a log on the local file system, for a driver of `raft-core`.
 
-use std::{
-    hash::{BuildHasher as _, RandomState},
-    io,
-    path::Path,
-    sync::Arc,
-};
+use std::{io, path::Path, sync::Arc};
 
 use lsm_store::{
     Error,
@@ -71,7 +66,8 @@ impl Log {
                 false => Error::io("lock", &path, source),
             }
         })?;
-        let epoch_seed = RandomState::new().hash_one(id);
+        let epoch_seed =
+            getrandom::u64().map_err(|error| Error::io("seed", &path, error.into()))?;
         let options = LogOptions {
             store_id: id,
             segment_bytes: SEGMENT_BYTES,

@@ -1,7 +1,6 @@
 //! `kv-server recover`: creates a new cluster from one node's data after the majority is permanently lost.
 
 use std::{
-    hash::{BuildHasher as _, RandomState},
     path::{Path, PathBuf},
     sync::Arc,
     time::UNIX_EPOCH,
@@ -24,7 +23,7 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
     let path = |name| matches.get_one::<PathBuf>(name).cloned();
     let (Some(from), Some(to)) = (path("data-dir"), path("into")) else { return exit::USAGE };
     let vfs: Arc<dyn Vfs> = Arc::new(RealVfs);
-    let (seed, accepts_loss) = (RandomState::new().hash_one(0), matches.get_flag("accept-loss"));
+    let (seed, accepts_loss) = (kv_runtime::entropy(), matches.get_flag("accept-loss"));
     let now = UNIX_EPOCH.elapsed().unwrap_or_default();
     let recovered = match accepts_loss {
         true => recover_readable(&vfs, &from, &to, seed, now),

@@ -306,23 +306,16 @@ fn uid_base(
         digester.update(&copy.to_le_bytes());
     }
     if executor == Executor::Threads {
-        digester.update(&entropy());
+        digester.update(&random_id().to_le_bytes());
     }
     digester.finish()
 }
 
-/// Collects entropy from the standard library's random hash keys, the time and the process id.
-fn entropy() -> Vec<u8> {
-    use std::hash::{BuildHasher, Hasher, RandomState};
-    let mut bytes = Vec::new();
-    for _ in 0..2 {
-        bytes.extend_from_slice(&RandomState::new().build_hasher().finish().to_le_bytes());
-    }
-    let since =
-        std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    bytes.extend_from_slice(&since.as_nanos().to_le_bytes());
-    bytes.extend_from_slice(&std::process::id().to_le_bytes());
-    bytes
+/// Returns a number that no other store has.
+pub(crate) fn random_id() -> u128 {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).expect("the operating system provides random numbers");
+    u128::from_le_bytes(bytes)
 }
 
 #[cfg(test)]

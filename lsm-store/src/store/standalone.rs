@@ -1,9 +1,8 @@
 //! A store that needs no configuration.
 
-use std::hash::{BuildHasher as _, RandomState};
-use std::path::Path;
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
+use crate::manifest::catalog::random_id;
 use lsm_table::error::{IoContext as _, Result};
 use lsm_table::format_version::first_bytes;
 use lsm_table::vfs::{RealVfs, Vfs};
@@ -61,9 +60,4 @@ fn recorded_id(vfs: &dyn Vfs, dir: &Path) -> Result<Option<u128>> {
     let Some((_iteration, number)) = Listing::read(vfs, dir)?.current() else { return Ok(None) };
     let path = manifest_path(dir, number);
     Ok(Some(Header::read(&first_bytes(vfs, &path, FIRST_RECORD)?, &path)?.store_id))
-}
-
-fn random_id() -> u128 {
-    let random = RandomState::new();
-    u128::from(random.hash_one(0_u8)) << 64 | u128::from(random.hash_one(1_u8))
 }

@@ -3,13 +3,7 @@
 //! etcd drops all other members at every start with this flag, so a flag that is left on splits a cluster that has grown again.
 //! Here it takes effect once: a marker file disables it until the node has started without it.
 
-use std::{
-    hash::{BuildHasher as _, RandomState},
-    io,
-    path::Path,
-    sync::Arc,
-    time::UNIX_EPOCH,
-};
+use std::{io, path::Path, sync::Arc, time::UNIX_EPOCH};
 
 use kv_replica::{describe_recovery, recover_in_place};
 use lsm_store::{
@@ -40,7 +34,7 @@ pub(super) fn apply(dir: &Path, is_forced: bool, is_formatted: bool) -> io::Resu
     if is_formatted {
         let vfs: Arc<dyn Vfs> = Arc::new(RealVfs);
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
-        let recovery = recover_in_place(&vfs, dir, RandomState::new().hash_one(0), now);
+        let recovery = recover_in_place(&vfs, dir, kv_runtime::entropy(), now);
         let recovery = describe_recovery(&recovery.map_err(io::Error::other)?);
         tracing::warn!(target: LOG_TARGET, "forced a new cluster with this node as its only member; {recovery}");
     }

@@ -1,8 +1,6 @@
 //! Decides whether a cluster may continue a backup, and from where.
 
-use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, RandomState};
-use std::sync::Weak;
+use std::{collections::BTreeMap, sync::Weak};
 
 use kv_client::{Client, all};
 use kv_types::{BackupReport, BackupStatus, Backups, IncarnationOrigin};
@@ -66,7 +64,7 @@ impl<'a> Recorder<'a> {
             None => (Header { cluster_id: cluster_id.clone(), ..Header::default() }, 0),
         };
         if tail.backup_id == 0 {
-            tail.backup_id = RandomState::new().hash_one(&cluster_id).max(1);
+            tail.backup_id = kv_runtime::entropy().max(1);
         }
         if backups.as_ref().is_some_and(|it| it.incarnation.is_none()) {
             // This gives the cluster's first incarnation its id.

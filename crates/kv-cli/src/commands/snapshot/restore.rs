@@ -9,12 +9,15 @@
 //! file's claim, an earlier restore was interrupted: its keys are deleted, and the restore starts over. That one may
 //! still be running, so the claim first gets a new suffix.
 
-use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, RandomState};
-use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant, SystemTime},
+};
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use kv_backup::continuous::{Restores, time_text};
@@ -313,7 +316,7 @@ impl RestoreJob {
             return grant.await;
         }
         // etcd's clients read an id as a signed number.
-        grant.id((RandomState::new().hash_one(ttl) >> 1).max(1)).await
+        grant.id((kv_runtime::entropy() >> 1).max(1)).await
     }
 
     /// Restores leases, keys and users. Returns the final revision.
