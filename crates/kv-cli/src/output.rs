@@ -11,6 +11,7 @@ use std::fmt;
 use std::io::{self, BufWriter, IsTerminal as _, StdoutLock, Write as _};
 use std::os::fd::AsFd;
 
+use anstream::{AutoStream, ColorChoice, stream::RawStream};
 use comfy_table::{Attribute, Cell, Color, ContentArrangement, Row, Table, presets};
 use indicatif::ProgressBar;
 use parking_lot::Mutex;
@@ -196,9 +197,9 @@ pub(crate) fn moves_cursor(stream: &impl io::IsTerminal) -> bool {
     stream.is_terminal() && std::env::var_os("TERM").is_some_and(|name| name != "dumb")
 }
 
-/// Returns whether the stream may use colours: see <https://no-color.org>.
-fn allows_colours(stream: &impl io::IsTerminal) -> bool {
-    moves_cursor(stream) && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+/// Returns whether the stream may use colours.
+fn allows_colours(stream: &impl RawStream) -> bool {
+    AutoStream::choice(stream) != ColorChoice::Never
 }
 
 /// Returns the width of standard output, if it is a terminal of known size.

@@ -2,13 +2,13 @@
 
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
-    env,
-    io::{self, IsTerminal as _},
+    io::{self},
     panic, process,
 };
 
 use super::output;
 use crate::config::{LogConfig, LogFormat};
+use anstream::{AutoStream, ColorChoice};
 
 pub(super) use kv_config::settings::configure::log_filter as filter;
 
@@ -27,7 +27,7 @@ pub(super) fn install(log: &LogConfig) -> Result<ChangeFilter, String> {
         .log_internal_errors(false);
     let (installed, change): (_, ChangeFilter) = match log.format {
         LogFormat::Text => {
-            let colours = io::stderr().is_terminal() && env::var_os("NO_COLOR").is_none();
+            let colours = AutoStream::choice(&io::stderr()) != ColorChoice::Never;
             let builder = builder.with_ansi(colours).with_filter_reloading();
             let handle = builder.reload_handle();
             let change = move |text: &str| changed(handle.reload(filter(text)?));

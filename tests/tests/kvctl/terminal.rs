@@ -119,6 +119,7 @@ async fn run_on_terminal(cluster: &TestCluster, command: &str, variable: (&str, 
         .args(["-c", &format!("stty cols 80 && exec \"$0\" {command}")])
         .arg(programs!().kvctl)
         .env_remove("NO_COLOR")
+        .env_remove("CI")
         .env("TERM", "xterm")
         .env("KVCTL_ENDPOINTS", cluster.endpoints().join(","))
         .env(variable.0, variable.1)
