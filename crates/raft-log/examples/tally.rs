@@ -26,8 +26,8 @@ use raft_core::{
 };
 use raft_log::{FetchJob, Log, LogDone, LogJob};
 use raft_rpc::{
-    ClusterId, Hello, Link, LinkOptions, LinkOwner, PEER_FRAME_BYTES, Peer, Port, Purpose, Refusal,
-    Refused, StorageId, TcpConnector, handshake,
+    AcceptedPeer, ClusterId, Hello, Link, LinkOptions, LinkOwner, PEER_FRAME_BYTES, Peer, Port,
+    Purpose, Refusal, Refused, StorageId, TcpConnector, handshake,
 };
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -104,11 +104,15 @@ impl LinkOwner for Handle {
 
 async fn serve_peer(node: Handle, socket: TcpStream) -> Result {
     let mut io = raft_rpc::tcp_io(socket)?;
-    let (theirs, version) = handshake::receive(&mut io, &node.hello(), Port::Peer).await?;
+    let (theirs, _version) = handshake::receive(&mut io, &node.hello(), Port::Peer).await?;
     theirs.check_received(&node.hello(), Port::Peer)?;
+    let peer = theirs.node.ok_or("not a node")?;
     handshake::answer(&mut io, &node.hello()).await?;
-    let transport = raft_rpc::server_transport(io, version, PEER_FRAME_BYTES);
-    Ok(raft_rpc::serve(transport, node.serve(), 64, |_| None, std::future::pending()).await?)
+    let accepted = AcceptedPeer { io, max_frame_bytes: PEER_FRAME_BYTES, on_congestion: || {} };
+    let served = raft_rpc::serve_peer(accepted, node.clone(), std::future::pending()).await;
+    // This follows the connection's messages, and reveals a dead leader long before a timeout would.
+    node.1.send(Event::Input(Input::PeerDisconnected(peer))).await?;
+    Ok(served?)
 }
 
 async fn serve_client(node: Handle, mut socket: TcpStream) -> Result {
