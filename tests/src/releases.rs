@@ -86,7 +86,10 @@ impl Release {
     }
 
     /// Extracts the release's sources into `source`.
-    fn unpack(&self, source: &Path) {
+    ///
+    /// # Panics
+    /// If the repository lacks its commit.
+    pub fn unpack(&self, source: &Path) {
         if source.exists() {
             fs::remove_dir_all(source).unwrap();
         }

@@ -31,6 +31,7 @@ mod dev;
 mod diagnosis;
 mod divergence;
 mod doctor;
+mod documented_programs;
 mod etcd;
 mod etcd_auth;
 mod etcd_backup;
