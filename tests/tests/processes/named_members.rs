@@ -217,6 +217,26 @@ async fn member_moves_while_it_is_upgraded_from_0_7_0() {
     assert_has_data(&cluster, N3);
 }
 
+/// Until it has data, a node of that release claims a protocol version that this one does not speak.
+#[tokio::test]
+#[ignore = "needs release 0.7.0"]
+async fn nodes_of_0_7_0_found_and_rejoin_a_mixed_cluster() {
+    let (mut cluster, current) = (named(3).await, programs!());
+    cluster.start(N1);
+    cluster.set_programs(&V0_7_0.programs(&current));
+    [N2, N3].into_iter().for_each(|id| cluster.start(id));
+    cluster.wait_for_voters(N1, &[N1, N2, N3]);
+    cluster.wait_for_success(N1, "put k v");
+
+    cluster.set_programs(&current);
+    cluster.stop(N2);
+    cluster.start(N2);
+    cluster.wipe(N3);
+    cluster.set_programs(&V0_7_0.programs(&current));
+    cluster.start(N3);
+    assert_has_data(&cluster, N3);
+}
+
 #[tokio::test]
 async fn tokens_can_change_one_by_one_and_with_all_urls() {
     let mut cluster = three_named().await;
