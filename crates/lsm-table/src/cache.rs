@@ -8,7 +8,7 @@
 //! for them, as long as all tables together pin at most half of the cache's size. Pinned bytes are deducted from the
 //! cache's capacity, so the total stays within the configured size however large the store is.
 //!
-//! Hot data blocks are accessed through [slots](crate::sstable::slot), which also bypass the cache. The cache gives
+//! Hot data blocks are accessed through slots (`sstable::slot`), which also bypass the cache. The cache gives
 //! such blocks a second chance before evicting them. If every block of a shard was used since the last sweep, the shard
 //! exceeds its capacity by one block until the next insertion.
 
@@ -202,6 +202,7 @@ pub struct BlockCache {
 }
 
 impl BlockCache {
+    /// Creates a cache with a budget of `bytes` for cached and pinned items together. Zero disables caching.
     pub fn new(bytes: usize) -> Self {
         let items = (bytes / ESTIMATED_ITEM_BYTES).max(16);
         let shards = OptionsBuilder::new()
@@ -353,6 +354,7 @@ impl BlockCache {
         CacheLookups { hits: of(true), misses: of(false) }
     }
 
+    /// Returns the hits and misses since the cache was created, and the bytes that are cached and pinned now.
     pub fn metrics(&self) -> CacheMetrics {
         CacheMetrics {
             data: self.lookups(CacheKind::Data),

@@ -23,6 +23,7 @@ pub struct DecodeError {
 /// A failure to decode bytes whose checksum is valid, and which are therefore exactly as written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unreadable {
+    /// The problem, and its offset in the decoded range.
     pub error: DecodeError,
     /// Set if a newer build wrote the bytes: they contain an unknown kind, flag or field. Otherwise they are malformed.
     pub is_newer: bool,

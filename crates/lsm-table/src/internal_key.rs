@@ -45,7 +45,9 @@ pub fn compare(a: (&[u8], u64), b: (&[u8], u64)) -> Ordering {
 /// An owned internal key, used for table bounds.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InternalKey {
+    /// The key as the caller wrote it. Keys are ordered bytewise.
     pub user_key: Vec<u8>,
+    /// The version. Among equal user keys, the higher number sorts first.
     pub sequence: u64,
 }
 

@@ -1,15 +1,15 @@
-//! The layer of `lsm-store` that handles individual entries and bytes. It knows nothing of levels, logs or background work.
+//! The layer of `lsm-store` that handles individual entries and bytes. It manages no levels, logs or background work.
 //!
-//! * `sstable` writes and reads sorted files, through the block `cache`.
-//! * `memtable` holds the entries that are not in a file yet.
-//! * `iter` merges both.
+//! * [`sstable`] writes and reads sorted files, through the block [`cache`].
+//! * [`memtable`] holds the entries that are not in a file yet.
+//! * [`iter`] merges both.
 //! * [`vfs`] is the file system, real or with simulated crashes.
 //!
 //! This crate is internal, and its API may change in any release. `lsm-store` re-exports the stable items.
 
-#![allow(
-    rustdoc::private_intra_doc_links,
-    reason = "the hidden modules are documented for contributors"
+#![expect(
+    clippy::missing_errors_doc,
+    reason = "nearly every error is an I/O error or damaged data"
 )]
 
 pub mod cache;

@@ -38,18 +38,31 @@ pub struct OpCounters {
 /// A counter of [`OpCounters`].
 #[derive(Clone, Copy, Debug)]
 pub enum Count {
+    /// Adds to [`OpCounters::memtables`].
     Memtables,
+    /// Adds to [`OpCounters::tables`].
     Tables,
+    /// Adds to [`OpCounters::filters`].
     Filters,
+    /// Adds to [`OpCounters::filters_excluded`].
     FiltersExcluded,
+    /// Adds to [`OpCounters::cache_hits`].
     CacheHits,
+    /// Adds to [`OpCounters::blocks_read`].
     BlocksRead,
+    /// Adds to [`OpCounters::bytes_read`].
     BytesRead,
+    /// Adds to [`OpCounters::seeks`].
     Seeks,
+    /// Adds to [`OpCounters::versions_skipped`].
     VersionsSkipped,
+    /// Adds to [`OpCounters::deletes_skipped`].
     DeletesSkipped,
+    /// Adds to [`OpCounters::read_nanos`].
     ReadNanos,
+    /// Adds to [`OpCounters::sync_nanos`].
     SyncNanos,
+    /// Adds to [`OpCounters::wait_nanos`].
     WaitNanos,
 }
 

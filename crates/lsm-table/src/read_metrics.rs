@@ -15,11 +15,17 @@ pub enum ReadCount {
     FalsePositive,
     /// A table that had a visible version of the key.
     Answered,
+    /// A data block that was found in memory.
     DataHit,
+    /// A data block that was not in the cache.
     DataMiss,
+    /// An index partition that was found in memory.
     IndexHit,
+    /// An index partition that was not in the cache.
     IndexMiss,
+    /// A filter partition that was found in memory.
     FilterHit,
+    /// A filter partition that was not in the cache.
     FilterMiss,
     /// An iterator seek.
     Seeks,
@@ -36,6 +42,7 @@ const COUNTS: usize = ReadCount::DeletesSkipped as usize + 1;
 pub struct ReadCounts(ShardedCounters<COUNTS>);
 
 impl ReadCounts {
+    /// Adds to a counter. The counters are sharded, so concurrent readers rarely contend.
     #[inline]
     pub fn add(&self, which: ReadCount, by: u64) {
         self.0.add(which as usize, by);
@@ -87,6 +94,7 @@ impl ReadMetrics {
         self.tables_searched() as f64 / self.gets as f64
     }
 
+    /// Reads the current totals one by one, so a concurrent lookup may be counted in only some of them.
     pub fn new(counts: &ReadCounts) -> Self {
         Self {
             gets: counts.of(ReadCount::Gets),

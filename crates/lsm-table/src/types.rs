@@ -49,6 +49,7 @@ impl PartitionId {
 }
 
 impl PartitionId {
+    /// Returns the index of the partition in per-partition arrays.
     pub const fn slot(self) -> usize {
         self.0 as usize
     }

@@ -7,7 +7,9 @@ use std::sync::Arc;
 /// The range of user keys that an iterator covers.
 #[derive(Debug)]
 pub struct Bounds {
+    /// The bound at which backward iteration stops.
     pub lower: Bound<Vec<u8>>,
+    /// The bound at which forward iteration stops.
     pub upper: Bound<Vec<u8>>,
 }
 
@@ -15,6 +17,7 @@ pub struct Bounds {
 pub type SharedBounds = Option<Arc<Bounds>>;
 
 impl Bounds {
+    /// Copies the bounds for the sources to share, or returns `None` if both ends are unbounded.
     pub fn shared(lower: Bound<&[u8]>, upper: Bound<&[u8]>) -> SharedBounds {
         if (lower, upper) == (Bound::Unbounded, Bound::Unbounded) {
             return None;
@@ -22,6 +25,7 @@ impl Bounds {
         Some(Arc::new(Self { lower: lower.map(<[u8]>::to_vec), upper: upper.map(<[u8]>::to_vec) }))
     }
 
+    /// Returns whether `key` satisfies the upper bound. An included bound admits an equal key.
     pub fn below_upper(&self, key: &[u8]) -> bool {
         self.is_below_upper(|upper| key.cmp(upper))
     }
@@ -35,6 +39,7 @@ impl Bounds {
         }
     }
 
+    /// Returns whether `key` satisfies the lower bound. An included bound admits an equal key.
     pub fn above_lower(&self, key: &[u8]) -> bool {
         self.is_above_lower(|lower| key.cmp(lower))
     }

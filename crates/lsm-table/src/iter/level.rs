@@ -27,6 +27,7 @@ pub struct LevelIter {
 }
 
 impl LevelIter {
+    /// Creates an unbounded iterator, which is invalid and reads nothing until the first seek.
     pub const fn new(tables: Tables, reading: Reading) -> Self {
         Self { tables, reading, bounds: None, at: 0, table: None }
     }

@@ -30,6 +30,7 @@ pub struct MemIter {
 }
 
 impl MemIter {
+    /// Creates an iterator that is invalid until the first seek. It is empty if `set` has no partition with this index.
     pub fn new(set: Arc<MemSet>, partition: usize, reading: Reading) -> Self {
         let copied = Stretch::newest_at(reading.newest_at).truncating(reading.head_bytes);
         Self { set, partition, copied, at: 0, backward: false, max: STRETCH_MIN }

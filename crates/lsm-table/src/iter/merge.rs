@@ -20,7 +20,9 @@ use crate::perf::{self, Count};
 /// A source of a merge.
 #[derive(Debug)]
 pub enum Source {
+    /// One partition's memtable, which is read without I/O.
     Mem(MemIter),
+    /// Tables whose key ranges do not overlap: a whole level, or a single table.
     Level(Box<LevelIter>),
 }
 
@@ -128,6 +130,7 @@ pub struct MergeIter {
 }
 
 impl MergeIter {
+    /// Creates an unbounded merge, which is invalid until the first seek.
     pub fn new(sources: Vec<Source>) -> Self {
         let children: Vec<Child> = sources.into_iter().map(Child::new).collect();
         Self {

@@ -35,14 +35,21 @@ use crate::internal_key::Kind;
 /// A source of entries in internal-key order. `key`, `sequence`, `kind` and `value` are meaningful only while `valid`
 /// returns `true`.
 pub trait InternalIter {
+    /// Returns whether the iterator is at an entry: `false` before the first seek, at the end and after an error.
     fn valid(&self) -> bool;
+    /// Returns the user key of the current entry, without its sequence number.
     fn key(&self) -> &[u8];
+    /// Returns the sequence number of the write that made the current entry.
     fn sequence(&self) -> u64;
+    /// Returns whether the current entry is a value, a tombstone or a reference to a blob file.
     fn kind(&self) -> Kind;
+    /// Returns the value as stored, which for [`Kind::Blob`] is the encoded reference.
     fn value(&self) -> &[u8];
     /// Returns the value, sharing memory with the source.
     fn value_bytes(&self) -> Bytes;
+    /// Moves to the first entry. This is a forward seek, which `next` may follow.
     fn seek_to_first(&mut self) -> Result<()>;
+    /// Moves to the last entry. This is a backward seek, which `prev` may follow.
     fn seek_to_last(&mut self) -> Result<()>;
     /// Moves to the first entry at or after `(key, sequence)`.
     fn seek(&mut self, key: &[u8], sequence: u64) -> Result<()>;

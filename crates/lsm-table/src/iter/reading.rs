@@ -29,6 +29,7 @@ impl FillCache {
 /// The read options of an iterator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Reading {
+    /// Whether data blocks that are read from a file are added to the cache.
     pub fill: FillCache,
     /// Tables and index partitions that hold only entries below this sequence number are skipped. Such entries are
     /// still returned from other partitions.
@@ -38,6 +39,7 @@ pub struct Reading {
     pub newest_at: Option<u64>,
     /// If set, only this many bytes of each value are needed, and the rest may be omitted.
     pub head_bytes: Option<usize>,
+    /// The kind of reader, which determines how blocks are read ahead.
     pub purpose: Purpose,
 }
 
@@ -51,6 +53,7 @@ pub enum Purpose {
 }
 
 impl Reading {
+    /// Reads all versions with their whole values, for a background job that does not fill the cache.
     pub const COMPACTION: Self = Self { purpose: Purpose::Compaction, ..Self::versions_since(0) };
 
     /// Reads the newest versions at or below `sequence`.

@@ -1,7 +1,7 @@
 //! Memtables, which hold writes until a flush moves them into tables.
 //!
 //! A [`MemSet`] holds one [`Memtable`] per partition. All are frozen together at a run boundary, so that one flush can
-//! record one position for all of them. The index implements [`MemIndex`]; in production it is the B+tree in `tree`,
+//! record one position for all of them. The index implements `MemIndex`; in production it is the B+tree in `tree`,
 //! over records in the `arena`.
 //!
 //! Invariants:
@@ -41,7 +41,9 @@ const INSERTS_PER_LOCK: usize = 8;
 /// The result of a memtable lookup.
 #[derive(Clone, Debug)]
 pub struct MemFound {
+    /// The sequence number of the version found, at or below the requested one.
     pub sequence: u64,
+    /// Tells a value from a tombstone, which hides the key in all older sources.
     pub kind: Kind,
     /// Shares the memtable's memory if that is immutable, and is a copy otherwise.
     pub value: Bytes,
@@ -199,6 +201,7 @@ const fn is_large(op: &Op<'_>) -> bool {
 /// The point up to which a frozen set holds all writes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FreezePoint {
+    /// The position in the caller's log that a flush of the set records.
     pub position: Position,
     /// The last sequence number per partition.
     pub sequences: Vec<u64>,
@@ -212,6 +215,7 @@ pub struct MemSet {
 }
 
 impl MemSet {
+    /// Creates an active set with one empty memtable per partition.
     pub fn new(partitions: usize) -> Self {
         Self {
             tables: (0..partitions).map(|_| Memtable::default()).collect(),
@@ -225,6 +229,9 @@ impl MemSet {
     }
 
     /// Applies a batch to one partition. Only the open run calls this.
+    ///
+    /// # Panics
+    /// If the set is frozen.
     pub fn apply(&self, partition: usize, sequence: u64, ops: &[Op<'_>]) {
         assert!(
             self.frozen.get().is_none(),
@@ -246,6 +253,9 @@ impl MemSet {
     }
 
     /// Makes the set immutable, recording that it holds all writes up to `point`. Readers no longer take a lock.
+    ///
+    /// # Panics
+    /// If the set is already frozen.
     pub fn freeze(&self, point: FreezePoint) {
         let index = point.position.index;
         assert!(

@@ -68,10 +68,12 @@ impl Stretch {
         Self { head_bytes, ..self }
     }
 
+    /// Returns the number of entries copied, counting each version of a key.
     pub const fn len(&self) -> usize {
         self.rows.len()
     }
 
+    /// Returns whether the stretch holds no entries, as after a copy that found none.
     pub const fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }

@@ -29,6 +29,7 @@ pub enum Role {
 }
 
 impl Role {
+    /// Reads a role from its varint. An unknown number is reported as written by a newer build.
     pub fn read(reader: &mut Reader<'_>) -> Result<Self, Unreadable> {
         match reader.varint()? {
             0 => Ok(Self::Plain),
@@ -42,9 +43,13 @@ impl Role {
 /// The location of a value in a blob file, with its length and its first bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Reference<'a> {
+    /// The id of the blob file, which is its folded uid.
     pub blob: u64,
+    /// The data block of the blob file whose only entry holds the value.
     pub block: Handle,
+    /// The length of the whole value in bytes, before compression.
     pub value_len: usize,
+    /// A prefix of the value, available without reading the blob file. May be empty.
     pub head: &'a [u8],
 }
 
@@ -58,6 +63,7 @@ impl<'a> Reference<'a> {
         out.extend_from_slice(self.head);
     }
 
+    /// Decodes the whole of `bytes`, borrowing the head. Impossible lengths are rejected.
     #[inline]
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
@@ -80,8 +86,10 @@ impl<'a> Reference<'a> {
 pub struct BlobUses(Vec<(u64, u64)>);
 
 impl BlobUses {
+    /// The uses of a table without references.
     pub const NONE: Self = Self(Vec::new());
 
+    /// Adds the [stored bytes](Reference::stored_bytes) of a value to the sum for its blob file.
     pub fn add(&mut self, reference: &Reference<'_>) {
         let bytes = reference.stored_bytes();
         match self.0.binary_search_by_key(&reference.blob, |(blob, _)| *blob) {
@@ -94,6 +102,7 @@ impl BlobUses {
         }
     }
 
+    /// Returns whether the table refers to no blob file.
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -103,14 +112,17 @@ impl BlobUses {
         self.0.iter().copied()
     }
 
+    /// Returns whether the table refers to the blob file with this id.
     pub fn contains(&self, blob: u64) -> bool {
         self.0.binary_search_by_key(&blob, |(blob, _)| *blob).is_ok()
     }
 
+    /// Returns the stored bytes that the table refers to in all blob files, saturating at `u64::MAX`.
     pub fn bytes(&self) -> u64 {
         self.iter().fold(0, |sum, (_, bytes)| sum.saturating_add(bytes))
     }
 
+    /// Appends the number of blob files as a varint, then each id as a `u64` with its bytes as a varint.
     pub fn put(&self, buf: &mut Vec<u8>) {
         put_varint(buf, self.0.len() as u64);
         for (blob, bytes) in self.iter() {
@@ -119,6 +131,7 @@ impl BlobUses {
         }
     }
 
+    /// Reads what [`put`](Self::put) wrote. The ids must strictly ascend, and none may have zero bytes.
     pub fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let mut uses: Vec<(u64, u64)> = Vec::new();
         for _ in 0..reader.length()? {

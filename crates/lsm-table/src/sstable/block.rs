@@ -11,7 +11,7 @@
 //! data that it reads anyway, and so takes one CPU cache miss fewer than with a separate parsed form. Iteration is in
 //! [`block_iter`](super::block_iter).
 //!
-//! Block buffers come from [`read_block`](super::format::read_block), and end with a trailer or padding of the same
+//! Block buffers come from `format::read_block`, and end with a trailer or padding of the same
 //! size.
 
 #![deny(clippy::indexing_slicing)]

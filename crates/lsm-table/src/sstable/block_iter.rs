@@ -83,6 +83,7 @@ pub struct BlockIter {
 }
 
 impl BlockIter {
+    /// Creates an iterator that is invalid until the first seek.
     pub fn new(block: Block) -> Self {
         Self { block: Some(block), ..Self::empty() }
     }
@@ -124,6 +125,7 @@ impl BlockIter {
         Ok(())
     }
 
+    /// Returns whether the iterator is at an entry. The accessors are meaningful only while it is.
     pub const fn valid(&self) -> bool {
         self.valid
     }
@@ -132,19 +134,23 @@ impl BlockIter {
         self.valid = false;
     }
 
+    /// Returns the whole user key of the current entry, including the prefix that it shares with others.
     #[inline]
     pub fn key(&self) -> &[u8] {
         self.keys.get(self.current_entry.key.clone()).unwrap_or_default()
     }
 
+    /// Returns the sequence number of the write that made the current entry.
     pub const fn sequence(&self) -> u64 {
         self.current_entry.sequence
     }
 
+    /// Returns whether the current entry is a value, a tombstone or a reference to a blob file.
     pub const fn kind(&self) -> Kind {
         self.current_entry.kind
     }
 
+    /// Returns the value as stored, which for [`Kind::Blob`] is the encoded reference.
     #[inline]
     pub fn value(&self) -> &[u8] {
         let block = self.block.as_ref();
@@ -172,6 +178,7 @@ impl BlockIter {
         matches!(self.current_entry.before, Predecessor::OtherKey)
     }
 
+    /// Moves to the first entry of the block, from any state.
     pub fn seek_to_first(&mut self) -> Result<()> {
         self.jump(0);
         self.step(true)

@@ -54,12 +54,19 @@ const INCOMPRESSIBLE_RUN: u32 = 8;
 /// The layout options of a table.
 #[derive(Clone, Copy, Debug)]
 pub struct TableLayout {
+    /// The format version to write.
     pub formats: Formats,
+    /// The size before compression at which a data block is closed. Very long keys raise it.
     pub block_bytes: usize,
+    /// The number of entries between two restart points, in data and index blocks.
     pub restart_interval: usize,
+    /// The size at which an index partition is closed, at the next block boundary between two user keys.
     pub index_partition_bytes: usize,
+    /// The size of the Bloom filters, in bits per distinct user key.
     pub filter_bits_per_key: usize,
+    /// The compression of data and key blocks. Other blocks are never compressed.
     pub codec: Codec,
+    /// The way the table stores large values. Any role but [`Role::Plain`] requires version 2.
     pub role: Role,
     /// The length of the heads in key blocks, if the table may have any. Requires version 3.
     pub key_block_heads: Option<usize>,
@@ -425,6 +432,9 @@ impl TableBuilder {
     }
 
     /// Completes and syncs the file. The caller must sync the directory.
+    ///
+    /// # Panics
+    /// If no entry was added.
     pub fn finish(mut self) -> Result<TableMeta> {
         assert!(self.meta.entries > 0, "table {} has no entries", self.path.display());
         self.finish_data_block()?;

@@ -45,6 +45,7 @@ impl DamageReports {
         let _only_once = self.wakeup.set(wakeup).is_err();
     }
 
+    /// Records damage as unsettled and wakes the thread that settles it. A place that is already known is ignored.
     pub fn report(&self, place: Place, detail: &str) {
         let mut known = self.known.lock();
         if known.contains_key(&place) {
@@ -105,6 +106,7 @@ impl DamageReports {
         places.map(|((_, offset), report)| (*offset, report.detail.clone())).collect()
     }
 
+    /// Returns whether any damage is reported for a table, settled or not.
     pub fn is_damaged(&self, table: FileNumber) -> bool {
         self.known.lock().range((table, 0)..=(table, u64::MAX)).next().is_some()
     }
@@ -132,7 +134,9 @@ impl DamageReports {
 pub struct Extent {
     /// `None` if the damage affects the whole table.
     pub block: Option<(Handle, BlockKind)>,
+    /// A lower bound on the affected user keys, which need not be a key of the table.
     pub smallest: Vec<u8>,
+    /// An upper bound on the affected user keys, which need not be a key of the table.
     pub largest: Vec<u8>,
 }
 

@@ -31,10 +31,15 @@ const LZ4_EXPANSION_MAX: usize = 255;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum BlockKind {
+    /// Entries in internal-key order. Key blocks have this kind too.
     Data = 1,
+    /// The Bloom filter of the user keys in one index partition.
     Filter = 2,
+    /// An index partition, which maps keys to data blocks.
     Index = 3,
+    /// The list of index partitions, one per table.
     Top = 6,
+    /// The table's own metadata, one per table.
     Properties = 7,
 }
 
@@ -46,14 +51,18 @@ impl BlockKind {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Codec {
+    /// The payload is the block itself.
     None = 0,
+    /// The payload is compressed in the LZ4 block format.
     Lz4 = 1,
 }
 
 /// The location of a block: the offset and length of its payload, which the trailer follows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Handle {
+    /// The distance of the payload from the start of the file, in bytes.
     pub offset: u64,
+    /// The length of the payload as stored: after compression, and without the trailer.
     pub len: u64,
 }
 
@@ -241,6 +250,7 @@ impl<'f> Tail<'f> {
 /// The last 96 bytes of a table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Footer {
+    /// The format version that the file was written in.
     pub formats: Formats,
     pub(crate) uid: u128,
     pub(crate) file_len: u64,

@@ -5,7 +5,7 @@
 //! everything that a search relies on: separators ascend, and blocks are contiguous.
 //!
 //! A store may hold a thousand times more data than memory, so the size of an entry matters. Only the end of each
-//! handle is kept, usually in four bytes, and [slots](Slot), the largest part, are allocated on demand.
+//! handle is kept, usually in four bytes, and slots, the largest part, are allocated on demand.
 
 #![deny(clippy::indexing_slicing)]
 

@@ -51,6 +51,7 @@ pub struct TableIter {
 }
 
 impl TableIter {
+    /// Creates an unbounded iterator, which is invalid and reads nothing until the first seek.
     pub fn new(table: Arc<Table>, reading: Reading) -> Self {
         Self {
             blocks: table.blocks_for(reading.newest_at),
@@ -84,6 +85,7 @@ impl TableIter {
         self.data.invalidate();
     }
 
+    /// Returns whether the iterator is at an entry. The accessors are meaningful only while it is.
     pub const fn valid(&self) -> bool {
         self.data.valid()
     }
@@ -92,19 +94,23 @@ impl TableIter {
         self.data.invalidate();
     }
 
+    /// Returns the user key of the current entry, without its sequence number.
     #[inline]
     pub fn key(&self) -> &[u8] {
         self.data.key()
     }
 
+    /// Returns the sequence number of the write that made the current entry.
     pub const fn sequence(&self) -> u64 {
         self.data.sequence()
     }
 
+    /// Returns whether the current entry is a value, a tombstone or a reference to a blob file.
     pub const fn kind(&self) -> Kind {
         self.data.kind()
     }
 
+    /// Returns the value as stored, which for [`Kind::Blob`] is the encoded reference.
     #[inline]
     pub fn value(&self) -> &[u8] {
         self.data.value()
@@ -133,6 +139,7 @@ impl TableIter {
             && self.index.as_ref().is_some_and(|(_, index)| is_cut(index))
     }
 
+    /// Moves to the first entry, skipping index partitions that [`Reading`] excludes. Only the upper bound is checked.
     pub fn seek_to_first(&mut self) -> Result<()> {
         self.data.invalidate();
         if !self.open_index(self.wanted_from(0))? {

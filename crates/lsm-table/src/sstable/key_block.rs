@@ -25,6 +25,7 @@ const RESTART_INTERVAL: usize = 32;
 /// The location of a key block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyBlock {
+    /// The block itself, which follows the data blocks of its index partition.
     pub handle: Handle,
     /// The length to which values are truncated.
     pub(crate) head_bytes: usize,

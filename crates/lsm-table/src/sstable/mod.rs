@@ -49,7 +49,9 @@ pub const QUANTILES: usize = 8;
 /// The manifest's description of a table, duplicated in the table's footer and properties.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TableMeta {
+    /// The index of the store's partition (key space) that the entries belong to.
     pub partition: u8,
+    /// The number in the file's name. Unlike `uid`, it may differ in a copy.
     pub number: FileNumber,
     /// Embedded in the file; its checksums are bound to it.
     pub uid: u128,
@@ -57,11 +59,17 @@ pub struct TableMeta {
     pub len: u64,
     /// XXH3-128 of the whole file.
     pub digest: u128,
+    /// The key of the first entry.
     pub smallest: InternalKey,
+    /// The key of the last entry: the oldest version of the largest user key.
     pub largest: InternalKey,
+    /// The lowest sequence number of any entry.
     pub min_sequence: u64,
+    /// The highest sequence number of any entry.
     pub max_sequence: u64,
+    /// The number of entries, counting every version and tombstone. Never zero.
     pub entries: u64,
+    /// The number of tombstones among the entries.
     pub deletes: u64,
     /// The number of tombstones plus entries shadowed by a newer version in the same table.
     pub superseded: u64,
@@ -70,7 +78,9 @@ pub struct TableMeta {
     pub superseded_at: [u64; QUANTILES],
     /// Sum of [`entry_digest`] over the entries, modulo 2^64.
     pub kv_digest: u64,
+    /// The way the table stores large values.
     pub role: Role,
+    /// The blob files that the entries refer to, with the bytes used in each.
     pub blob_uses: BlobUses,
 }
 

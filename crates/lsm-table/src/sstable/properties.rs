@@ -45,9 +45,12 @@ const FIRST_SKIPPABLE_TAG: u64 = 129;
 pub struct Properties {
     pub(crate) uid: u128,
     pub(crate) partition: u8,
+    /// The number of entries, counting every version and tombstone.
     pub entries: u64,
     pub(crate) deletes: u64,
+    /// The total length of the user keys of all entries, before prefix sharing and compression.
     pub raw_key_bytes: u64,
+    /// The total length of the values before compression. A reference counts with its own length.
     pub raw_value_bytes: u64,
     pub(crate) smallest: InternalKey,
     pub(crate) largest: InternalKey,
@@ -56,19 +59,23 @@ pub struct Properties {
     pub(crate) kv_digest: u64,
     pub(crate) superseded: u64,
     pub(crate) superseded_at: [u64; QUANTILES],
+    /// The number of data blocks in which at least 100 entries, or at least half, are tombstones.
     pub tombstone_dense_blocks: u64,
     pub(crate) codec: u64,
+    /// The number of data blocks, not counting key blocks.
     pub data_blocks: u64,
     pub(crate) role: Role,
     pub(crate) blob_uses: BlobUses,
     pub(crate) creator: Vec<u8>,
 }
 
+/// Appends the sequence number as a varint, then the length-prefixed user key.
 pub fn put_internal_key(buf: &mut Vec<u8>, key: &InternalKey) {
     put_varint(buf, key.sequence);
     put_length_prefixed(buf, &key.user_key);
 }
 
+/// Reads a key that [`put_internal_key`] wrote.
 pub fn read_internal_key(reader: &mut Reader<'_>) -> std::result::Result<InternalKey, DecodeError> {
     let sequence = reader.varint()?;
     Ok(InternalKey { user_key: reader.length_prefixed()?.to_vec(), sequence })

@@ -19,11 +19,16 @@ use crate::sstable::key_block::KeyBlock;
 pub struct TopEntry {
     /// Largest user key of the partition; all its versions are in this partition.
     pub last_key: Vec<u8>,
+    /// The location of the index partition in the file.
     pub index: Handle,
     pub(crate) filter: Handle,
+    /// The number of entries in the partition's data blocks, counting every version and tombstone.
     pub entries: u64,
+    /// The lowest sequence number of any entry in the partition.
     pub min_sequence: u64,
+    /// The highest sequence number of any entry in the partition.
     pub max_sequence: u64,
+    /// The partition's key block, if it has one. Always `None` before version 3.
     pub keys: Option<KeyBlock>,
 }
 

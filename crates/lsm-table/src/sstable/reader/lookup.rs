@@ -19,8 +19,11 @@ use crate::vfs::Advice;
 /// The result of a lookup in one source.
 #[derive(Clone, Debug)]
 pub struct FoundEntry {
+    /// The sequence number of the version found, at or below the requested one.
     pub sequence: u64,
+    /// Tells a value from a reference, and from a tombstone, which hides the key in all older sources.
     pub kind: Kind,
+    /// The value as stored, which for [`Kind::Blob`] is the encoded reference.
     pub value: Bytes,
 }
 

@@ -66,6 +66,7 @@ pub struct Table {
     reports: Arc<DamageReports>,
     /// The reason why the table could not be opened, if any.
     broken: Option<String>,
+    /// The measurements that background work has taken of this file. They are kept only in memory.
     pub findings: Findings,
 }
 
@@ -242,26 +243,32 @@ impl Table {
         }
     }
 
+    /// Returns the manifest's description, which is available even if the table is broken.
     pub const fn meta(&self) -> &TableMeta {
         &self.meta
     }
 
+    /// Returns the path that the table was opened with, which its errors name.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
+    /// Returns the file, for reads that bypass the cache and the checksums. A broken table has only a placeholder.
     pub fn file(&self) -> &dyn VfsFile {
         &*self.file
     }
 
+    /// Returns one entry per index partition, in key order. Never empty: a broken table has one for its whole range.
     pub fn top(&self) -> &[TopEntry] {
         &self.top
     }
 
+    /// Returns the contents of the properties block, or placeholders if the table is broken.
     pub const fn properties(&self) -> &Properties {
         &self.properties
     }
 
+    /// Returns the file offset at which the data and key blocks end and the filters begin, or 0 if the table is broken.
     pub const fn data_end(&self) -> u64 {
         self.data_end
     }
