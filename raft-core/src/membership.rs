@@ -23,8 +23,6 @@ pub struct NodeInfo {
 }
 
 /// A member's name and URLs. Opaque to consensus.
-///
-/// Releases before 0.4.0 cannot decode a membership that has attributes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Attributes {
     /// The member's name, or an empty string if it is not known yet.

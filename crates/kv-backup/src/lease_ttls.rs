@@ -8,7 +8,7 @@ use kv_types::{AdminRequest, AdminResponse, LeaseStatus, Response};
 
 const IN_FLIGHT_MAX: usize = 256;
 
-/// Returns the TTL in milliseconds of each of `leases` that still exists. Older nodes return all their leases.
+/// Returns the TTL in milliseconds of each of `leases` that still exists.
 pub async fn lease_ttls(kv: &Client, leases: BTreeSet<u64>) -> Result<BTreeMap<u64, u64>> {
     let lookups = stream::iter(leases).map(|lease| look_up(kv, lease));
     let found = match lookups.buffer_unordered(IN_FLIGHT_MAX).try_concat().await {

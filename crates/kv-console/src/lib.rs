@@ -9,6 +9,9 @@ mod api;
 mod assets;
 mod body;
 pub mod credentials;
+#[cfg(test)]
+#[path = "../../../kv-client/tests/fake/status.rs"]
+mod fake_status;
 mod guard;
 mod overview;
 mod query;
@@ -18,7 +21,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use hyper::Request;
-use kv_net::{Connector, IncomingBody};
+use kv_net::IncomingBody;
 use kv_service::{Charge, ConnInfo, Operation, RequestContext, Service};
 use kv_state::access::Need;
 use kv_types::Fault;
@@ -40,10 +43,10 @@ pub struct Console {
 }
 
 impl Console {
-    /// Creates the console of a node, which reaches its peers through `connector`.
+    /// Creates the console of a node.
     #[must_use]
-    pub fn new(service: Arc<Service>, connector: Arc<dyn Connector>) -> Self {
-        Self { overview: Overview::new(Arc::clone(&service), connector), service }
+    pub fn new(service: Arc<Service>) -> Self {
+        Self { overview: Overview::new(Arc::clone(&service)), service }
     }
 
     /// Handles a request, or returns `None` if its path is not one of the console.

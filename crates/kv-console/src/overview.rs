@@ -3,37 +3,25 @@
 //! Each member is queried over its peer port, at most once a second however many browsers are open, and again while it
 //! catches up. The verdicts are those of [`kv_types::health`].
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper::{
-    Request,
-    body::Bytes,
-    client::conn::http1,
-    header::{AUTHORIZATION, HOST},
-};
-use hyper_util::rt::TokioIo;
-use kv_net::Connector;
 use kv_service::{NodeSummary, Service};
 use kv_types::{
-    Inspection, NodeDescription, NodeStatus, Role, SelfReport, StorageState,
+    Inspection, NodeDescription, NodeStatus, SelfReport,
     health::{self, CATCH_UP_TIME, Health, STUCK},
 };
 use raft_core::{Membership, NodeId};
 use serde::Serialize;
 use tokio::{
     sync::Mutex,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep},
 };
 
-/// The timeout for fetching a member's summary over HTTP.
-const FETCH_TIMEOUT: Duration = Duration::from_millis(800);
 /// The time for which an overview is cached.
 const CACHE_TTL: Duration = Duration::from_secs(1);
 /// The pause before members that lag are queried again.
 const CATCH_UP_POLL: Duration = Duration::from_millis(100);
-const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// The body of `/cluster.json`.
 #[derive(Clone, PartialEq, Debug, Serialize)]
@@ -64,7 +52,6 @@ struct Member {
     id: u64,
     address: String,
     is_voter: bool,
-    /// A node of an older release can be up without providing a view.
     is_up: bool,
     /// Whether it waits to rejoin after a takeover.
     is_superseded: bool,
@@ -104,13 +91,12 @@ pub(crate) struct Restart {
 #[derive(Debug)]
 pub(crate) struct Overview {
     service: Arc<Service>,
-    connector: Arc<dyn Connector>,
     last: Mutex<Option<(Instant, Arc<ClusterView>)>>,
 }
 
 impl Overview {
-    pub(crate) fn new(service: Arc<Service>, connector: Arc<dyn Connector>) -> Self {
-        Self { service, connector, last: Mutex::new(None) }
+    pub(crate) fn new(service: Arc<Service>) -> Self {
+        Self { service, last: Mutex::new(None) }
     }
 
     /// Returns the state of the cluster, which is at most a second old.
@@ -154,10 +140,7 @@ impl Overview {
                 let view = serde_json::from_str(&node_json).map_err(|error| error.to_string());
                 (Some((status, description.into_inner())), view)
             }
-            Inspection::Connected { .. } => {
-                let view = self.fetch_summary(id, &address).await.map_err(|it| it.to_string());
-                (view.as_ref().ok().map(report_of_old_node), view)
-            }
+            Inspection::Connected { .. } => (None, Err("it has sent no report".to_owned())),
             Inspection::Misaddressed(reason) | Inspection::Unreachable(reason) => {
                 (None, Err(reason))
             }
@@ -166,80 +149,6 @@ impl Overview {
         let (is_voter, description) = (members.is_voter(id), description.unwrap_or_default());
         Observation { id, address, is_voter, is_up, status, description, view }
     }
-
-    /// Fetches the view of a node before release 0.4.0 from its client port.
-    async fn fetch_summary(&self, id: NodeId, address: &str) -> io::Result<NodeSummary> {
-        let fetch = async {
-            let io = self.connector.connect_to(address, Some(id)).await?;
-            let (mut sender, connection) =
-                http1::handshake(TokioIo::new(io)).await.map_err(io::Error::other)?;
-            let mut request = Request::get("/node.json").header(HOST, "localhost");
-            // Never send the token over the network; there, the certificate authenticates this node.
-            let is_local = address.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback());
-            if let Some(token) = self.service.node_token().filter(|_| is_local) {
-                request = request.header(AUTHORIZATION, format!("Bearer {token}"));
-            }
-            let request = request.body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
-            let response = async {
-                let response = sender.send_request(request).await.map_err(io::Error::other)?;
-                let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect();
-                body.await.map(http_body_util::Collected::to_bytes).map_err(io::Error::other)
-            };
-            // The connection must be driven until the response has arrived.
-            let body = kv_runtime::select! {
-                biased;
-                body = response => body?,
-                ended = connection => {
-                    return Err(ended.err().map_or(io::ErrorKind::UnexpectedEof.into(), io::Error::other));
-                }
-            };
-            serde_json::from_slice::<NodeSummary>(&body).map_err(io::Error::other)
-        };
-        let timed_out = |_elapsed| io::Error::new(io::ErrorKind::TimedOut, "the request timed out");
-        let view = timeout(FETCH_TIMEOUT, fetch).await.map_err(timed_out)??;
-        if view.id != id.get() {
-            return Err(io::Error::other(format!("node {} answers there", view.id)));
-        }
-        Ok(view)
-    }
-}
-
-/// Derives the facts that the rules need from the summary of a node before release 0.4.0.
-fn report_of_old_node(view: &NodeSummary) -> (NodeStatus, NodeDescription) {
-    let status = NodeStatus {
-        id: view.id,
-        cluster_id: String::new(),
-        version: view.release.clone(),
-        role: match &*view.role {
-            "leader" => Role::Leader,
-            "follower" => Role::Follower,
-            "learner" => Role::Learner,
-            "candidate" => Role::Candidate,
-            _ => Role::Quarantined,
-        },
-        voter: view.role != "learner",
-        term: view.term,
-        leader: view.leader,
-        revision: view.revision,
-        last_index: view.last_index,
-        commit_index: view.applied_index,
-        applied_index: view.applied_index,
-        state_hash: view.state_hash.clone(),
-        // Such a summary does not say why a node is not sound. A full disk is the usual reason.
-        storage: if view.is_healthy || view.role == "candidate" {
-            StorageState::Ok
-        } else {
-            StorageState::Full
-        },
-        alarms: Vec::new(),
-        elections: 0,
-        role_changes: 0,
-        connection_changes: 0,
-        forwarded: 0,
-        members: Vec::new(),
-        peers: Vec::new(),
-    };
-    (status, NodeDescription::default())
 }
 
 fn rules(nodes: &[Observation]) -> health::Cluster<'_> {
@@ -337,7 +246,10 @@ fn describe_restart(rules: &health::Cluster<'_>, id: u64, index: u64) -> Restart
 
 #[cfg(test)]
 mod tests {
+    use kv_types::{Role, StorageState};
+
     use super::*;
+    use crate::fake_status::status;
 
     /// Returns voters with these last log indexes, where `None` is a node that is down. The first is the leader.
     fn cluster(logs: [Option<u64>; 3]) -> Vec<Observation> {
@@ -355,7 +267,12 @@ mod tests {
                 address: String::new(),
                 is_voter: true,
                 is_up: end.is_some(),
-                status: view.as_ref().map(|view| report_of_old_node(view).0),
+                status: end.map(|last_index| NodeStatus {
+                    last_index,
+                    revision: 0,
+                    members: Vec::new(),
+                    ..status(id, if id == 1 { Role::Leader } else { Role::Follower }, 0, Some(1))
+                }),
                 description: NodeDescription::default(),
                 view: view.ok_or_else(String::new),
             }

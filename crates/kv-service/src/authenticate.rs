@@ -243,12 +243,6 @@ impl Service {
     pub fn is_logged_out(&self, ctx: &RequestContext) -> bool {
         ctx.principal.user(&self.auth.live.now()).is_none()
     }
-
-    /// Returns a token that authenticates this node on the client port of another, if there is a signing key.
-    #[must_use]
-    pub fn node_token(&self) -> Option<String> {
-        self.auth.node_token()
-    }
 }
 
 /// Records a login whose client disconnects before the result is known.

@@ -1,4 +1,4 @@
-//! The requests of operators from protocol version 11: limits, connected clients, and the timeline of events.
+//! The requests of operators: limits, connected clients, and the timeline of events.
 //!
 //! A variant can be added at the end of each enum, and a field at the end of each struct in a [`Growing`].
 

@@ -1,4 +1,4 @@
-//! The protocol by which a damaged node fetches what it has lost from the other members. Since protocol version 10.
+//! The protocol by which a damaged node fetches what it has lost from the other members.
 //!
 //! Every request stands alone, so the node can continue with another member at any point.
 

@@ -268,7 +268,7 @@ impl Access {
     /// # Errors
     /// The request fails, or the user lacks the permission.
     pub async fn end_token(&self, token: kv_types::TokenId) -> Result<()> {
-        // From release 0.6.0 on, the node corrects both times. These are safe with an older one.
+        // The node fills in both times.
         self.change(AccessChange::EndToken { token, now_ms: 0, until_ms: u64::MAX }).await
     }
 

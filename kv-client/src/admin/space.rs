@@ -3,7 +3,7 @@
 use kv_types::{AdminRequest, AdminResponse, Growing, Response, SpacePage, SpaceRequest};
 
 use crate::client::Client;
-use crate::error::{Effect, ErrorKind, Result};
+use crate::error::{Effect, Result};
 use crate::kv::operation::mismatch;
 
 impl Client {
@@ -11,11 +11,10 @@ impl Client {
     ///
     /// # Errors
     /// The request fails, or the user lacks the permission.
-    pub async fn space(&self, request: SpaceRequest) -> Result<Option<SpacePage>> {
+    pub async fn space(&self, request: SpaceRequest) -> Result<SpacePage> {
         match self.administer(AdminRequest::Space(Growing(request))).await {
-            Ok(Response::Admin(AdminResponse::Space(page))) => Ok(Some(page.into_inner())),
+            Ok(Response::Admin(AdminResponse::Space(page))) => Ok(page.into_inner()),
             Ok(other) => Err(mismatch("sizes by prefix", &other, Effect::None)),
-            Err(error) if error.kind() == ErrorKind::Unsupported => Ok(None),
             Err(error) => Err(error),
         }
     }

@@ -270,8 +270,7 @@ impl Directory {
         self.members_at.store(0, Ordering::Relaxed);
         self.level.reset();
         self.cluster_number.fetch_add(1, Ordering::AcqRel);
-        // Log filters may name the target of release 0.3.0.
-        tracing::warn!(target: "kv_client::directory", node = node.get(), "the cluster was recreated");
+        tracing::warn!(node = node.get(), "the cluster was recreated");
         true
     }
 

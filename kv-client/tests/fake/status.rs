@@ -1,4 +1,4 @@
-//! A status report for the unit tests of this crate and of `kv-cli`.
+//! A status report for the unit tests of this crate, `kv-cli` and `kv-console`.
 
 use kv_types::{MemberStatus, NodeStatus, Role, StorageState};
 

@@ -47,9 +47,6 @@ impl SavedAccess {
     pub(crate) async fn fetch(kv: &Client, skipped: bool) -> Result<Self, BackupError> {
         let backup = match kv.access().backup().await {
             Ok(backup) => backup,
-            Err(error) if error.kind() == ErrorKind::Unsupported => {
-                return Self::of_old_node(kv, skipped).await;
-            }
             Err(error) if error.kind() == ErrorKind::Denied && skipped => {
                 return Ok(Self::Omitted { enabled: true });
             }
@@ -59,26 +56,6 @@ impl SavedAccess {
             return Ok(Self::Omitted { enabled: backup.enabled });
         }
         Ok(Self::Complete(backup, kv.limits().await.map_err(BackupError::Read)?))
-    }
-
-    /// Releases before 0.4.0 cannot export their users, and those before 0.3.0 have none.
-    async fn of_old_node(kv: &Client, skipped: bool) -> Result<Self, BackupError> {
-        let requires_tls = match kv.access().report().await {
-            Ok(report) if report.users.len() <= 1 && report.roles.is_empty() => report.requires_tls,
-            Ok(report) if skipped => return Ok(Self::Omitted { enabled: report.enabled }),
-            Ok(_) => {
-                return Err(BackupError::refused(
-                    "only release 0.4.0 and later can save users and roles",
-                    SKIP_HINT,
-                ));
-            }
-            Err(error) if error.kind() == ErrorKind::Denied && skipped => {
-                return Ok(Self::Omitted { enabled: true });
-            }
-            Err(error) if error.kind() == ErrorKind::Unsupported => false,
-            Err(error) => return Err(unreadable(error)),
-        };
-        Ok(Self::Complete(AccessBackup { requires_tls, ..AccessBackup::default() }, Vec::new()))
     }
 
     /// Returns a number that changes with the users, roles and limits, unless they are `skipped` or the nodes are too old.

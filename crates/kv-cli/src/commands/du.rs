@@ -4,17 +4,16 @@ use std::cmp::Reverse;
 use std::io;
 
 use bytes::Bytes;
-use futures::StreamExt as _;
 use kv_backup::{Spill, SpillMap};
 use kv_client::Client;
 use kv_formats::jsonl::Object;
 use kv_types::{Consistency, QuotaUse, Sizes, SpaceRequest, SpaceSum};
 
-use super::{client, consistency};
-use crate::args::{Du, Format, Global, Stale};
+use super::client;
+use crate::args::{Du, Format, Global};
 use crate::failure::Failure;
 use crate::output::{LongTable, Output, escape, key_cell, narrate};
-use crate::progress::{Progress, SHOWN_EVERY};
+use crate::progress::Progress;
 
 /// The plain format has no column for the history, so a note mentions one that is at least this large.
 const NOTED_HISTORY_BYTES: u64 = 1 << 20;
@@ -108,10 +107,7 @@ pub(crate) async fn du(global: &Global, args: Du) -> Result<(), Failure> {
         from: Bytes::new(),
         consistency: args.stale.stale.map_or(Consistency::Linearizable, Consistency::stale),
     };
-    let report = match measure(&kv, request.clone(), output.format()).await? {
-        Some(report) => report,
-        None => read_values(&kv, &request, &args.stale, output.format()).await?,
-    };
+    let report = measure(&kv, request, output.format()).await?;
     match output.format() {
         Format::Json => {
             report.each(|prefix, sizes| {
@@ -145,46 +141,22 @@ pub(crate) async fn du(global: &Global, args: Du) -> Result<(), Failure> {
     output.flush()
 }
 
-/// Lets the nodes measure the keys. Returns `None` if a node is too old for that.
+/// Lets the nodes measure the keys.
 async fn measure(
     kv: &Client,
     mut request: SpaceRequest,
     format: Format,
-) -> Result<Option<Report>, Failure> {
+) -> Result<Report, Failure> {
     let mut report = Report::new(format);
     let (progress, mut sum, mut keys) = (Progress::new(None), SpaceSum::default(), 0);
-    while let Some(page) = kv.space(request.clone()).await.map_err(Failure::Read)? {
+    loop {
+        let page = kv.space(request.clone()).await.map_err(Failure::Read)?;
         keys += page.prefixes.iter().map(|(_, sizes)| sizes.keys).sum::<u64>();
-        let Some(next) = sum.add_page(page) else { return report.finish(sum).map(Some) };
+        let Some(next) = sum.add_page(page) else { return report.finish(sum) };
         report.add(sum.take_complete(&next))?;
         request.from = next;
         progress.show(0, keys, "keys");
     }
-    Ok(None)
-}
-
-/// Measures the live data by reading all of it.
-async fn read_values(
-    kv: &Client,
-    request: &SpaceRequest,
-    stale: &Stale,
-    format: Format,
-) -> Result<Report, Failure> {
-    let mut report = Report::new(format);
-    let mut items = kv.range(request.range()).consistency(consistency(stale)).stream();
-    let (progress, mut sum, mut keys) = (Progress::new(None), SpaceSum::default(), 0_u64);
-    while let Some(found) = items.next().await {
-        let found = found.map_err(Failure::Read)?;
-        let live_bytes = (found.key.len() + found.value.len()) as u64;
-        sum.add(request, &found.key, Sizes { keys: 1, live_bytes, ..Sizes::default() });
-        report.add(sum.take_complete(&found.key))?;
-        keys += 1;
-        if keys.is_multiple_of(SHOWN_EVERY) {
-            progress.show(0, keys, "keys");
-        }
-    }
-    narrate("the history is not counted, because a node is older than release 0.5.0");
-    report.finish(sum)
 }
 
 fn print_prefixes(output: &mut Output, report: &Report) -> Result<(), Failure> {

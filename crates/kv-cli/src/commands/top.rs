@@ -51,11 +51,8 @@ struct ClusterView {
 struct Node {
     id: u64,
     view: Option<View>,
-    /// Absent before release 0.4.0.
-    #[serde(default)]
     is_up: bool,
     restart: Restart,
-    /// Absent before release 0.5.0.
     problem: Option<String>,
 }
 

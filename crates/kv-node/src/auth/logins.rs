@@ -12,7 +12,7 @@ use kv_config::auth::TokenKind;
 use kv_replica::pipeline::Source;
 use kv_runtime::{entropy, unix_time};
 use kv_state::{
-    access::{Access, Need, Rules, SUPERUSER},
+    access::{Access, Need, Rules},
     level::Level,
 };
 use kv_types::{
@@ -25,7 +25,6 @@ use super::{Auth, AuthContext, Principal, context::Credential, token_uses::milli
 
 /// How long a login waits for the leader to install a token signing key.
 const TOKEN_KEY_TIMEOUT: Duration = Duration::from_secs(2);
-const NODE_TOKEN_LIFETIME: Duration = Duration::from_secs(60);
 const ETCD_BCRYPT_COST: u32 = 10;
 
 pub(super) fn refused(node: u64, reason: impl Into<LoginRefusal>) -> Fault {
@@ -95,12 +94,6 @@ impl Auth {
                 .ok_or_else(|| refused("the user of the token does not exist"));
         }
         let token = Token::read(text, access.token_key()).map_err(refused)?;
-        if token.user == SUPERUSER {
-            let is_valid = unix_time() <= token.expires + SKEW;
-            return is_valid
-                .then_some(Principal::Superuser)
-                .ok_or_else(|| refused(refusal::EXPIRED));
-        }
         let user = access.user_by_id(token.user).filter(|(_name, user)| {
             user.generation == token.generation && !access.has_login_ended(token.id(), token.nonce)
         });
@@ -239,12 +232,6 @@ impl Auth {
         hash.ok_or_else(|| Fault::BadInput {
             reason: "bcrypt: password length exceeds 72 bytes".to_owned(),
         })
-    }
-
-    /// Returns a token that authenticates this node to another one, if there is a signing key.
-    pub fn node_token(&self) -> Option<String> {
-        let expires = unix_time() + NODE_TOKEN_LIFETIME;
-        sign(&Token { user: SUPERUSER, generation: 0, expires, nonce: None }, &self.live.now())
     }
 
     /// Replaces the secrets in a change by their hashes, and generates a signing key where one is needed.

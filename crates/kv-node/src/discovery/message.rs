@@ -33,10 +33,10 @@ pub struct Query {
     /// The id of the cluster that a sender with `--cluster` is about to bootstrap.
     #[serde(default)]
     pub(crate) cluster_id: Option<u128>,
-    /// Asks whether the cluster has committed the log of a removed node. Older releases reply with their view.
+    /// Asks whether the cluster has committed the log of a removed node.
     #[serde(default)]
     pub(crate) former_log: Option<LogEnd>,
-    /// Asks whether the member has the cluster token with this digest. Older releases reply with their view.
+    /// Asks whether the member has the cluster token with this digest.
     #[serde(default)]
     pub(crate) token_digest: Option<Vec<u8>>,
 }

@@ -144,8 +144,6 @@ pub struct Node {
     pub peers: Arc<PeerPort>,
     /// The node's part in takeovers.
     pub takeovers: Arc<Takeovers>,
-    /// A connector to other nodes, with TLS if this node has a certificate.
-    pub connector: Arc<dyn Connector>,
     /// The state of the data directory at startup.
     pub report: StartReport,
     /// Whether the node knew no members at startup, and waits for a leader to contact it.
@@ -241,7 +239,7 @@ impl Node {
             inbox,
             rate_limiter: Arc::clone(&rate_limiter),
         };
-        let takeovers = Arc::new(Takeovers::new(&parts, Arc::clone(&connector)));
+        let takeovers = Arc::new(Takeovers::new(&parts, connector));
         drop(spawn_on(&env.runtime, Arc::clone(&takeovers).follow_notices()));
         let peers = Arc::new(PeerPort::new(
             &parts,
@@ -253,7 +251,7 @@ impl Node {
             frames,
         ));
         spawn_tasks(config, env, &parts, &monitor);
-        Ok(Self { monitor, peers, takeovers, connector, report, is_joining, rate_limiter, threads })
+        Ok(Self { monitor, peers, takeovers, report, is_joining, rate_limiter, threads })
     }
 
     /// Returns the components that the request pipeline is built from.

@@ -33,7 +33,7 @@ pub(crate) mod status;
 mod upgrade;
 mod wall_clock;
 
-use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use kv_state::{
     StateReader, command,
@@ -93,8 +93,7 @@ pub struct Consensus<W> {
     role: RoleChange,
     role_changes: u64,
     applied: Applied,
-    /// Only read, so a panic leaves it intact. The wrapper keeps `Consensus` unwind safe, as it was released.
-    state: AssertUnwindSafe<StateReader>,
+    state: StateReader,
     next_ticket: u64,
     proposals: Proposals<W>,
     reads: Reads<W>,
@@ -174,7 +173,7 @@ impl<W> Consensus<W> {
             role,
             role_changes: 0,
             applied,
-            state: AssertUnwindSafe(parts.state),
+            state: parts.state,
             next_ticket: 0,
             proposals: Proposals::new(parts.waiting_proposals_max, parts.linger_max),
             reads: Reads::new(parts.waiting_reads_max),
@@ -416,8 +415,7 @@ impl<W> Consensus<W> {
             Some(self.overloaded(Overload::Recovery))
         } else {
             match command::validate(proposal.command.clone()) {
-                Ok(level) => level::check(self.node_id.get(), level, self.applied.level)
-                    .err(),
+                Ok(level) => level::check(self.node_id.get(), level, self.applied.level).err(),
                 Err(error) => Some(Fault::BadInput { reason: error.to_string() }),
             }
         };

@@ -241,7 +241,7 @@ pub(crate) async fn administer(
     }
 }
 
-/// Sends an operator's request. Each kind is idempotent, and any node since release 0.6.0 serves it.
+/// Sends an operator's request. Each kind is idempotent, and any node serves it.
 pub(crate) async fn manage(
     directory: &Directory,
     request: ManageRequest,

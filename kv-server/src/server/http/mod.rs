@@ -150,7 +150,7 @@ impl HttpService {
     pub(crate) fn new(node: &Node, service: Arc<Service>) -> Self {
         Self {
             plaintext: Arc::clone(&node.telemetry().plaintext),
-            console: Console::new(Arc::clone(&service), Arc::clone(&node.connector)),
+            console: Console::new(Arc::clone(&service)),
             #[cfg(feature = "etcd")]
             etcd: service.view().settings().etcd.then(|| Gateway::new(Arc::clone(&service))),
             service,

@@ -255,7 +255,7 @@ pub static SETTINGS: &[Setting] = &[
         show: |draft| Some(show_file(draft.operations.admin_socket.as_ref())),
         check: |_draft| None },
     Setting { name: "node.first-level", flag: "first-level", variable: "KV_FIRST_LEVEL", value_name: "N",
-        help: "Initial feature level of a new cluster; a lower level admits nodes of older releases",
+        help: "Initial feature level of a new cluster",
         set: |draft, text| {
             let level = text.trim().parse().map_err(|error| format!("invalid number `{text}`: {error}"))?;
             draft.operations.first_level = level;
