@@ -20,16 +20,14 @@ notices_in() {
 
 # crate_licences TRIPLE…: prints the licences of the crates in kv-server and kvctl.
 crate_licences() {
-    local triple package manifest name release licence metadata crates=''
+    local triple manifest name release licence metadata crates=''
     local -A manifests
     metadata=$(cargo metadata --locked --format-version 1 "${@/#/--filter-platform=}")
     while read -r manifest; do
         manifests[$(awk -F'"' '/^name = / && !name { name = $2 } /^version = / { print name " v" $2; exit }' "$manifest") ]=$manifest
     done < <(grep -o '"manifest_path":"[^"]*"' <<< "$metadata" | cut -d'"' -f4)
     for triple in "$@"; do
-        for package in kv-server kv-client; do
-            crates+=$(cargo tree --locked --target "$triple" -p $package --edges normal,no-proc-macro --prefix none --format '{p} {l}')$'\n'
-        done
+        crates+=$(cargo tree --locked --target "$triple" -p kv-server --edges normal,no-proc-macro --prefix none --format '{p} {l}')$'\n'
     done
     echo "kv-server and kvctl contain these Rust crates, and the C and assembly code that some of them bundle."
     echo "Where a crate offers a choice of licences, it is used under a permissive one. zstd is used under its BSD licence."

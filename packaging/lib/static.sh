@@ -39,7 +39,7 @@ static_cargo() (
 # build_static TRIPLE DIRECTORY [SYSROOT]: puts kv-server and kvctl into DIRECTORY. They contain the C library in
 # SYSROOT, or else that of the compiler.
 build_static() {
-    local triple=$1 directory=$2 sysroot=${3:-} resolver link entry program
+    local triple=$1 directory=$2 sysroot=${3:-} resolver link program
     check_toolchain "$triple"
     # Cargo links again when an argument changes, but not when a file that it names does.
     resolver=$(realpath -m "$target/$triple/resolver-$(cksum < packaging/resolver.c | cut -d' ' -f1).o")
@@ -48,10 +48,8 @@ build_static() {
     link=("$resolver")
     # A cross-compiler prefers its own C library to the one in --sysroot, but not to the one in -B.
     [ -z "$sysroot" ] || link+=("--sysroot=$sysroot" "-B$sysroot/usr/lib/${triple/-unknown/}")
-    # One at a time, so that each has the features that `cargo install` gives it.
-    for entry in kv-server:kv-server kv-client:kvctl; do
-        program=${entry#*:}
-        static_cargo "$triple" rustc --profile "$profile" -p "${entry%:*}" --bin "$program" -- "${link[@]/#/-Clink-arg=}"
+    for program in kv-server kvctl; do
+        static_cargo "$triple" rustc --profile "$profile" -p kv-server --bin "$program" -- "${link[@]/#/-Clink-arg=}"
         "$(tool_for "$triple" strip)" -o "$directory/$program.new" "$target/$triple/${profile/#dev/debug}/$program"
         mv "$directory/$program.new" "$directory/$program"
     done

@@ -158,6 +158,6 @@ fn tls_cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a rus
 pub(super) fn open(_location: &str) -> Result<Clients, BackupError> {
     Err(BackupError::usage(
         "this kvctl was built without S3 support",
-        "install kv-client with its default features, or with the feature `s3`",
+        "install kv-server with its default features, or with the feature `s3`",
     ))
 }
