@@ -262,7 +262,12 @@ impl Hello {
         Ok(())
     }
 
-    /// Returns this `Hello` as a node of release 0.7.0 must see it that has yet to open its data directory.
+    /// Returns whether the sender may be a node of release 0.7.0 that has yet to open its data directory.
+    fn is_unopened(&self) -> bool {
+        self.node.is_none() && self.release == "0.7.0"
+    }
+
+    /// Returns this `Hello` with versions that such a node accepts.
     fn for_unopened(&self) -> Self {
         let lowest = match self.versions.lowest {
             OLDEST_VERSION => UNOPENED_VERSION,
@@ -448,7 +453,7 @@ pub async fn dial(io: &mut Io, ours: &Hello) -> Result<(Hello, u16), HandshakeEr
     let answer =
         timeout(HELLO_TIMEOUT, exchange).await.map_err(|_late| HandshakeError::Timeout)??;
     // Check the versions first: a mismatch explains a refusal better than its code does.
-    let version = if answer.node.is_none() { &claimed } else { ours }.version_with(&answer)?;
+    let version = if answer.is_unopened() { &claimed } else { ours }.version_with(&answer)?;
     match answer.refusal {
         Some(refusal) => Err(Refused { refusal, advice: answer.advice }.into()),
         None => Ok((answer, version)),
@@ -493,9 +498,9 @@ pub async fn receive_after(
     let received = timeout(HELLO_TIMEOUT, read_after(first, io));
     let received = received.await.map_err(|_late| HandshakeError::Timeout)?;
     let agreed = received.and_then(|theirs| {
-        let version = match (theirs.purpose, theirs.node) {
-            (Purpose::Discovery, None) => ours.for_unopened().version_with(&theirs)?,
-            _ => ours.version_with(&theirs)?,
+        let version = match theirs.purpose == Purpose::Discovery && theirs.is_unopened() {
+            true => ours.for_unopened().version_with(&theirs)?,
+            false => ours.version_with(&theirs)?,
         };
         Ok((theirs, version))
     });

@@ -180,6 +180,13 @@ async fn unopened_node_of_0_7_0_takes_part_in_discovery() {
             assert_matches!(run_handshake(dialler, listener).await, (Ok(_), Ok(_)));
         }
     }
+    // An older one would be added to the members, and could then not connect.
+    let (older, ours) =
+        (Hello { release: "0.6.0".to_owned(), ..theirs.clone() }, current(Purpose::Raft));
+    assert_matches!(
+        run_handshake(&older, &ours).await,
+        (Err(_), Err(HandshakeError::NoCommonVersion(_)))
+    );
     // Its refusal makes a client try again, whereas a mismatch of versions would be final.
     let starting = Hello { purpose: Purpose::Client, ..theirs }.refusing(Refusal::Stopping.into());
     let (dialled, _accepted) = run_handshake(&Hello::of_client(None), &starting).await;
@@ -187,7 +194,7 @@ async fn unopened_node_of_0_7_0_takes_part_in_discovery() {
         dialled,
         Err(HandshakeError::Refused(Refused { refusal: Refusal::Stopping, .. }))
     );
-    // A client of release 0.5.0 looks the same, but would go on to send frames.
+    // A client with these versions would go on to send frames.
     let client = Hello { refusal: None, ..starting };
     let (dialled, accepted) = run_handshake(&client, &current(Purpose::Client)).await;
     assert_matches!((dialled, accepted), (Err(HandshakeError::NoCommonVersion(_)), Err(_)));

@@ -19,8 +19,8 @@ use futures::future::join_all;
 use kv_types::{
     AdminRequest, AdminResponse, CLIENT_FRAME_BYTES, Fault, Growing, KeyValue, LoggedIn, Login,
     ManageRequest, ManageResponse, MemberChange, MemberStatus, NodeDescription, NodeStatus,
-    Outcome, Projection, Request, Response, Role, SessionTag, StorageState, TimedRequest,
-    WatchRequest, WriteOperation, WriteRequest, ttl::Ttls,
+    OLDEST_VERSION, Outcome, Projection, Request, Response, Role, SessionTag, StorageState,
+    TimedRequest, WatchRequest, WriteOperation, WriteRequest, ttl::Ttls,
 };
 use parking_lot::Mutex;
 use raft_core::NodeId;
@@ -486,8 +486,13 @@ impl Native for Handler {
     }
 
     async fn describe(self, _context: Context) -> Growing<NodeDescription> {
-        let levels = Levels { lowest: 1, highest: 2, in_force: 1 };
-        let release = self.fake.node(self.id).program.lock().release.clone();
+        let Program { release, versions } = self.fake.node(self.id).program.lock().clone();
+        // In the fake, each protocol version comes with a level.
+        let levels = Levels {
+            lowest: 1,
+            highest: 1 + u16::from(versions.highest > OLDEST_VERSION),
+            in_force: 1,
+        };
         Growing(NodeDescription { release, levels, ..NodeDescription::default() })
     }
 
@@ -508,7 +513,11 @@ impl Native for Handler {
         unreachable!("not called here")
     }
 
-    async fn manage(self, _: Context, _: ManageRequest, _: u32) -> Outcome<ManageResponse> {
+    /// Returns the node's id as its digest, which shows who has responded.
+    async fn manage(self, _: Context, request: ManageRequest, _: u32) -> Outcome<ManageResponse> {
+        if matches!(request, ManageRequest::AccessDigest) {
+            return Ok(ManageResponse::AccessDigest(self.id));
+        }
         let (reason, advice) = (NEEDS_REAL_NODE.to_owned(), String::new());
         Err(Fault::Unsupported { node: self.id, reason, advice })
     }

@@ -468,8 +468,7 @@ async fn status_discovers_members_and_waits_for_leader() {
 #[tokio::test(flavor = "multi_thread")]
 async fn upgrade_names_blocking_nodes() {
     let (fake, at) = cluster(3).await;
-    // A node of release 0.1.0, which would close the connection on an unknown request.
-    fake.install(3, "0.1.0", (6, 6));
+    fake.install(3, "0.7.0", (6, 12));
     fake.kill(2);
     let outcome = run(&at, &["upgrade"]).await;
     assert_eq!((outcome.code, outcome.stderr.as_str()), (6, "level 2 is blocked by nodes 2, 3\n"));
@@ -480,7 +479,7 @@ async fn upgrade_names_blocking_nodes() {
     let [down, old] = [&document["blocked"][0], &document["blocked"][1]];
     assert_eq!(down["id"], 2);
     assert!(down["reason"].as_str().is_some_and(|it| it.starts_with("no answer (")), "{down}");
-    let reason = "release 0.1.0 supports levels up to 1: install 0.2.0 or newer";
+    let reason = "release 0.7.0 supports levels up to 1: install 0.2.0 or newer";
     assert_eq!(*old, json!({"id": 3, "reason": reason}));
     let release = env!("CARGO_PKG_VERSION");
     assert_eq!(
@@ -488,7 +487,7 @@ async fn upgrade_names_blocking_nodes() {
         json!([
             {"id": 1, "release": release, "levels": [1, 2]},
             {"id": 2, "release": null, "levels": null},
-            {"id": 3, "release": "0.1.0", "levels": [1, 1]},
+            {"id": 3, "release": "0.7.0", "levels": [1, 1]},
         ])
     );
     assert_eq!(run(&at, &["-o", "json", "status"]).await.json()["level_blocked"][1], *old);
@@ -501,7 +500,7 @@ async fn upgrade_names_blocking_nodes() {
     assert_eq!(outcome.code, 4, "{outcome:?}");
     assert_eq!(outcome.error()["error"], format!("node 3: {reason}"));
 
-    fake.install(3, release, (6, 7));
+    fake.install(3, release, (12, 13));
     fake.revive(2);
     let outcome = run(&at, &["upgrade"]).await;
     assert_eq!(outcome.code, 0, "{outcome:?}");
