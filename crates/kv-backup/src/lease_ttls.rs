@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use kv_client::{Client, Effect, ErrorKind, Result, tools::mismatch};
+use kv_client::{Client, Effect, Result, tools::mismatch};
 use kv_types::{AdminRequest, AdminResponse, LeaseStatus, Response};
 
 const IN_FLIGHT_MAX: usize = 256;
@@ -11,10 +11,7 @@ const IN_FLIGHT_MAX: usize = 256;
 /// Returns the TTL in milliseconds of each of `leases` that still exists.
 pub async fn lease_ttls(kv: &Client, leases: BTreeSet<u64>) -> Result<BTreeMap<u64, u64>> {
     let lookups = stream::iter(leases).map(|lease| look_up(kv, lease));
-    let found = match lookups.buffer_unordered(IN_FLIGHT_MAX).try_concat().await {
-        Err(error) if error.kind() == ErrorKind::Unsupported => kv.leases().await?,
-        found => found?,
-    };
+    let found: Vec<LeaseStatus> = lookups.buffer_unordered(IN_FLIGHT_MAX).try_concat().await?;
     Ok(found.into_iter().map(|it| (it.lease, it.ttl_ms)).collect())
 }
 

@@ -17,7 +17,7 @@ const CLUSTER_TIME_LEVEL: u16 = 6;
 /// One reading of the voters' clocks, in milliseconds since the Unix epoch.
 #[derive(Clone, Debug)]
 pub struct VoterClocks {
-    /// Sorted. Nodes before release 0.5.0 tell the time only to operators.
+    /// Sorted.
     times: Vec<u64>,
     voters: usize,
 }

@@ -13,7 +13,7 @@ pub enum Contact {
     Misaddressed,
     /// It is running, but serves nobody until it rejoins after a takeover.
     Superseded,
-    /// It is connected to another node, but one of the two is too old to relay a status.
+    /// It is connected to another node, but has sent it no status.
     Connected {
         /// That node.
         via: u64,

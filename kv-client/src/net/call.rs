@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use futures::TryFutureExt as _;
 use futures::future::try_join;
-use kv_types::{NodeDescription, Request, TimedRequest, ttl::Ttls};
+use kv_types::{ManageResponse, NodeDescription, Outcome, Request, TimedRequest, ttl::Ttls};
 use raft_rpc::{NativeClient, call_within};
 use tarpc::{client::RpcError, context::Context};
 use tokio::sync::oneshot;
@@ -40,7 +40,7 @@ pub(crate) enum Done {
     },
     Manage {
         reply: oneshot::Sender<Managed>,
-        result: Result<Managed, RpcError>,
+        result: Result<Outcome<ManageResponse>, RpcError>,
     },
     Ping(Result<(), RpcError>),
 }
@@ -112,7 +112,7 @@ pub(crate) async fn perform(client: NativeClient, call: Call) -> Done {
                 client.manage(context, request, timeout_ms)
             })
             .await;
-            Done::Manage { reply, result: result.map(Some) }
+            Done::Manage { reply, result }
         }
         Call::Ping => {
             Done::Ping(call_within(CONTROL_TIMEOUT, |context| client.ping(context)).await)

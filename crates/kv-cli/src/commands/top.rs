@@ -184,7 +184,7 @@ async fn fetch_cluster(global: &Global, token: Option<&str>) -> Result<String, F
             Err(_late) => reason = format!("{endpoint}: no answer in time"),
         }
     }
-    let hint = "nodes report this since release 0.2.0, unless `http.enabled` is off; `kvctl status` works with all";
+    let hint = "nodes report this unless `http.enabled` is off; `kvctl status` works either way";
     Err(Failure::Read(Error::new(ErrorKind::Unavailable, Effect::None, reason, hint)))
 }
 

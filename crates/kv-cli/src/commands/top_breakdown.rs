@@ -10,7 +10,7 @@ use crate::output::{Emphasis, Output, escape, sanitize};
 /// The number of users, and of prefixes, that are shown.
 const CONSUMERS_MAX: usize = 5;
 
-/// The figures of a node that are absent before release 0.5.0.
+/// The breakdown of a node's load.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Breakdown {

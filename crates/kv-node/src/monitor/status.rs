@@ -210,9 +210,7 @@ fn storage_alarms(replica: &ReplicaStatus) -> Vec<String> {
                 format!("{lost}: the log is back up to {} of {had}", replica.durable_index)
             }
             Some(Quarantine::ROLLED_BACK) => "this node was restored from an outdated copy, and waits for all other voters: start those that are down, and if one exits again, see \"A node stays stopped\" in docs/emergencies.md".to_owned(),
-            Some(Quarantine::After(term)) => format!(
-                "{lost}; only the leader knows how much. If the leader runs release 0.1.0, this node waits for a new leader after term {term}: `kvctl transfer-leader` elects one"
-            ),
+            Some(Quarantine::After(_)) => format!("{lost}; only the leader knows how much"),
             None => lost.to_owned(),
         });
     }

@@ -37,7 +37,7 @@ pub struct NodeSummary {
     pub last_index: u64,
     /// The index of the last applied entry.
     pub applied_index: u64,
-    /// The cluster time of that entry, in milliseconds. Unknown before release 0.6.0.
+    /// The cluster time of that entry, in milliseconds.
     pub cluster_time_ms: Option<u64>,
     /// Whether the node is a healthy member that can replicate.
     #[serde(rename = "is_sound")]
@@ -61,7 +61,7 @@ pub struct NodeSummary {
     /// The load of the last second.
     #[serde(rename = "figures")]
     pub rates: Rates,
-    /// The size of the keys, values and history in bytes. Unknown before release 0.4.0.
+    /// The size of the keys, values and history in bytes.
     pub data_bytes: Option<u64>,
     /// `quota.size` in bytes, or 0 for no limit.
     pub quota_bytes: u64,

@@ -504,7 +504,7 @@ impl Task {
                 return Ok(());
             }
             Done::Manage { reply, result: Ok(outcome) } => {
-                drop(reply.send(outcome));
+                drop(reply.send(Some(outcome)));
                 return Ok(());
             }
             Done::Manage { reply, result: Err(error) } => {
