@@ -11,6 +11,7 @@ mod membership;
 mod model;
 mod mutants;
 mod non_members;
+mod notation;
 mod pair_quorums;
 mod pitfalls;
 mod promotions;
