@@ -573,7 +573,7 @@ impl Client {
         }
     }
 
-    /// Long-polls for changes, as [`wait_for`](Self::wait_for) does. Identical concurrent requests share one response.
+    /// Long-polls for changes. Identical concurrent requests share one response.
     /// For [tools](crate::tools).
     ///
     /// # Errors

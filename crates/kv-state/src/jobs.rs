@@ -43,8 +43,8 @@ pub struct ApplyWaiter<W> {
 pub enum ApplyDone {
     /// The job succeeded, and its effects are visible to readers.
     Applied(Applied),
-    /// The state machine has failed, and the node stops. The job's waiters got [`Fault::Storage`], which means that the
-    /// outcome is unknown.
+    /// The state machine has failed, and the node stops. The job's waiters got [`kv_types::Fault::Storage`], which means
+    /// that the outcome is unknown.
     Failed {
         /// The cause.
         reason: String,

@@ -212,7 +212,7 @@ impl Error {
 
 /// Adds operation and path to an [`io::Result`].
 pub trait IoContext<T> {
-    /// Converts a failure to an [`Error`] that names the operation `op`, such as `"sync"`, and its file.
+    /// Converts a failure to an [`Error`](enum@Error) that names the operation `op`, such as `"sync"`, and its file.
     fn context(self, op: &'static str, path: &Path) -> Result<T>;
 }
 

@@ -71,7 +71,7 @@ pub struct RepairStatus {
     pub(crate) is_receiving_snapshot: bool,
 }
 
-/// The result of a round, for [`Consensus::on_repair`](crate::Consensus::on_repair).
+/// The result of a round, for [`ReplicaInput::Repair`](crate::ReplicaInput::Repair).
 #[derive(Debug)]
 pub struct RepairReport {
     pub(crate) condition: Condition,
