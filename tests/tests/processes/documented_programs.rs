@@ -26,6 +26,7 @@ raft-core = { path = "{ROOT}/raft-core" }
 raft-log = { path = "{ROOT}/crates/raft-log" }
 raft-rpc = { path = "{ROOT}/raft-rpc" }
 bytes = "1"
+crossbeam-channel = "0.5"
 futures = "0.3"
 postcard = { version = "1", features = ["use-std"] }
 serde = { version = "1", features = ["derive"] }
