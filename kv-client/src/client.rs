@@ -235,8 +235,7 @@ impl Client {
         if error.kind() != ErrorKind::Compacted {
             return Err(error);
         }
-        let held = Box::pin(self.administer(AdminRequest::Backup(request))).await;
-        held.map_err(|other| if other.kind() == ErrorKind::Unsupported { error } else { other })
+        Box::pin(self.administer(AdminRequest::Backup(request))).await
     }
 
     /// Returns a key with the prefix of the scope.
@@ -258,7 +257,7 @@ impl Client {
     }
 
     /// Attaches a key to a lease by its id, without changing the value; 0 detaches the key. This is a write with its own
-    /// revision, and is refused if the key does not exist. It requires [level](crate::ClusterStatus::level) 2.
+    /// revision, and is refused if the key does not exist.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -504,27 +503,6 @@ impl Client {
             Some(fence) => fence.inner_response(response),
             None => Ok(response),
         }
-    }
-
-    /// Returns whether the cluster is known to have a feature level that a write needs.
-    pub(crate) async fn has_level(&self, level: u16) -> Result<bool> {
-        if !self.directory().level.is_at_least(level) {
-            let (inner, deadline) = (Arc::clone(&self.inner), self.deadline(None)?);
-            let probe = async move {
-                // The write needs a session anyway, and the handshake for that reports the level.
-                if !inner.sessions.is_registered() {
-                    drop(retry::next_tag(&inner.directory, &inner.sessions, deadline).await?);
-                }
-                inner
-                    .directory
-                    .level
-                    .probe(&inner.directory, level, deadline.time_left() / 4)
-                    .await;
-                Result::<()>::Ok(())
-            };
-            Box::pin(self.background().run(probe)).await.unwrap_or(Ok(()))?;
-        }
-        Ok(self.directory().level.is_at_least(level))
     }
 
     pub(crate) async fn read(

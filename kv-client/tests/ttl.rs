@@ -7,7 +7,7 @@ use kv_client::{
     tools::LeaseHistory as _,
     transaction::{delete, put},
 };
-use kv_testbed::{Setup, run, run_on};
+use kv_testbed::{run, run_on};
 use tokio::time::{Instant, sleep};
 
 const TTL: Duration = Duration::from_secs(60);
@@ -129,22 +129,4 @@ fn history_keeps_the_ttls_of_ended_leases_until_it_is_compacted() {
         assert!(left.ends_with(&expected[149..]) && left.len() < 120, "{left:?}");
         Ok(())
     });
-}
-
-#[test]
-fn cluster_at_an_earlier_level_grants_a_lease_until_it_is_raised() {
-    let test = Setup::nodes(3).operate(|it| it.first_level = 6).run(async |cluster| {
-        let kv = cluster.client();
-        for _ in 0..2 {
-            kv.put("key", "").ttl(TTL).await?;
-        }
-        assert_eq!(leases(&kv).await?, 2);
-        cluster.client().cluster().raise_level(7).await?;
-        sleep(2 * TTL).await;
-        for _ in 0..2 {
-            kv.put("key", "").ttl(TTL).await?;
-        }
-        leases(&kv).await
-    });
-    assert_eq!(test.expect("every call succeeds"), 1);
 }

@@ -21,18 +21,15 @@
 //! A node installs no logger, signal handler or panic hook, so several nodes can run in one process. A node that fails
 //! stops without affecting the process, and [`Node::stopped`] returns the reason.
 
-use std::{collections::BTreeMap, fmt, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, net::SocketAddr, path::PathBuf, time::Duration};
 
 use kv_client::Client;
-use kv_net::{Connector, TcpConnector};
-use kv_state::level::Level;
-use lsm_store::vfs::{RealVfs, Vfs};
 use raft_core::{NodeId, NodeInfo};
 use tokio::sync::watch;
 
 use crate::{
     config::{OperationsConfig, ServerConfig},
-    server::{Listeners, Server, ServerFailure, StartError, StopHandle},
+    server::{Host, Listeners, Server, ServerFailure, StartError, StopHandle},
 };
 
 /// An invalid argument to a [`NodeBuilder`].
@@ -61,7 +58,6 @@ pub struct Node {
     id: u64,
     client: Client,
     stop: StopHandle,
-    level: watch::Receiver<Level>,
     ended: watch::Receiver<Option<Result<(), ServerFailure>>>,
     client_addr: SocketAddr,
 }
@@ -95,11 +91,6 @@ impl Node {
     #[must_use]
     pub const fn client_addr(&self) -> SocketAddr {
         self.client_addr
-    }
-
-    /// Waits until the cluster reaches feature level `level`, or the node stops.
-    pub(crate) async fn wait_for_level(&self, level: Level) {
-        drop(self.level.clone().wait_for(|current| *current >= level).await);
     }
 
     /// Waits until the node has stopped, for any reason.
@@ -192,17 +183,17 @@ impl NodeBuilder {
     /// # Errors
     /// Returns a [`StartError`] if the node cannot start.
     pub async fn start(self) -> Result<Node, StartError> {
-        self.start_with(None, Arc::new(TcpConnector)).await
+        self.start_with(None, Host::default()).await
     }
 
-    /// Starts the node on `listeners`, if given, and dials its peers through `connector`.
+    /// Starts the node on `listeners`, if given, and on `host`.
     ///
     /// # Errors
     /// See [`start`](Self::start).
     pub async fn start_with(
         self,
         listeners: Option<Listeners>,
-        connector: Arc<dyn Connector>,
+        host: Host,
     ) -> Result<Node, StartError> {
         let Self { config, operations } = self;
         let id = config.node_id.get();
@@ -211,18 +202,13 @@ impl NodeBuilder {
         // Use a dedicated thread: startup and shutdown block, and the node may outlive the caller's runtime.
         let thread = std::thread::Builder::new().name("kv-node".to_owned());
         let spawned = thread.spawn(move || {
-            let vfs: Arc<dyn Vfs> = Arc::new(RealVfs);
             let listeners = listeners.map_or_else(|| Listeners::bind(&config), Ok);
-            let server = listeners.and_then(|sockets| {
-                Server::start_on_with(&config, &operations, sockets, connector, vfs)
-            });
+            let server =
+                listeners.and_then(|sockets| Server::start_on(&config, &operations, sockets, host));
             match server {
                 Err(error) => drop(started.send(Err(error))),
                 Ok(server) => {
-                    let handles = (
-                        (server.stop_handle(), server.level()),
-                        (server.in_process(), server.client_addr()),
-                    );
+                    let handles = (server.stop_handle(), server.in_process(), server.client_addr());
                     // The caller may have dropped the future.
                     if started.send(Ok(handles)).is_err() {
                         server.stop_handle().stop();
@@ -233,14 +219,13 @@ impl NodeBuilder {
         });
         spawned.map_err(|source| StartError::Threads { source })?;
         let gone = || StartError::Threads { source: std::io::Error::other("it panicked") };
-        let ((stop, level), (in_process, client_addr)) =
-            starting.await.map_err(|_error| gone())??;
+        let (stop, in_process, client_addr) = starting.await.map_err(|_error| gone())??;
         let client = Client::builder()
             .endpoints([client_addr.to_string()])
             .connector(in_process)
             .timeout(Duration::from_secs(5))
             .connect_lazily()
             .map_err(|error| StartError::Threads { source: std::io::Error::other(error) })?;
-        Ok(Node { id, client, stop, level, ended, client_addr })
+        Ok(Node { id, client, stop, ended, client_addr })
     }
 }

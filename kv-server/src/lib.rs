@@ -20,4 +20,4 @@ pub mod testing;
 pub use embed::{BuildError, Node, NodeBuilder};
 #[doc(inline)]
 pub use lsm_store::small_file::SmallFileError;
-pub use server::{Listeners, Server, ServerFailure, StartError, StopHandle};
+pub use server::{Host, Listeners, Server, ServerFailure, StartError, StopHandle};

@@ -39,14 +39,13 @@ use futures::{
 };
 use kv_client::Client;
 use kv_net::{Connector, Io, TcpConnector};
-use kv_state::level::Level;
 use parking_lot::Mutex;
 use tempfile::TempDir;
-use tokio::{io::copy_bidirectional, net::TcpSocket, runtime::Builder, sync::watch, time::timeout};
+use tokio::{io::copy_bidirectional, net::TcpSocket, runtime::Builder, sync::watch};
 
 use crate::{
     embed::{Node, NodeBuilder},
-    server::{Listeners, ServerFailure, StartError},
+    server::{Host, Listeners, ServerFailure, StartError},
 };
 
 /// The client timeout, long enough for an election on a busy machine.
@@ -71,24 +70,25 @@ pub fn run(test: impl AsyncFnOnce(Client) -> TestResult) {
 /// # Panics
 /// Panics if a node does not start or the test returns an error.
 pub fn run_on(nodes: u64, test: impl AsyncFnOnce(&mut TestCluster) -> TestResult) {
-    run_at_level(nodes, Level::NEWEST.get(), test);
+    run_cluster(TestCluster::start(nodes), test);
 }
 
-/// Like [`run_on`], but bootstraps the cluster at feature level `first_level`, as an older release would.
+/// Like [`run_on`], with the nodes of [`TestCluster::start_before_upgrade`].
 ///
 /// # Panics
 /// See [`run_on`].
-pub fn run_at_level(
-    nodes: u64,
-    first_level: u16,
+pub fn run_before_upgrade(nodes: u64, test: impl AsyncFnOnce(&mut TestCluster) -> TestResult) {
+    run_cluster(TestCluster::start_before_upgrade(nodes), test);
+}
+
+fn run_cluster(
+    start: impl Future<Output = Result<TestCluster, StartError>>,
     test: impl AsyncFnOnce(&mut TestCluster) -> TestResult,
 ) {
     // A worker thread keeps background tasks running while the test blocks.
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    let result = runtime.expect("a runtime starts").block_on(async {
-        let mut cluster = TestCluster::start_at_level(nodes, first_level).await?;
-        test(&mut cluster).await
-    });
+    let result =
+        runtime.expect("a runtime starts").block_on(async { test(&mut start.await?).await });
     result.expect("the test succeeds");
 }
 
@@ -99,7 +99,7 @@ pub struct TestCluster {
     addresses: BTreeMap<u64, (SocketAddr, SocketAddr)>,
     links: Links,
     dir: TempDir,
-    first_level: u16,
+    is_next_release: bool,
     _ports: Ports,
 }
 
@@ -125,19 +125,24 @@ impl Ports {
 }
 
 impl TestCluster {
-    /// Starts `size` nodes, and waits until all follow a leader and the cluster has reached its feature level.
+    /// Starts `size` nodes, and waits until all follow a leader.
     ///
     /// # Errors
     /// Fails if a node does not start. Returns [`StartError::Threads`] if there is no directory, port or leader.
     pub async fn start(size: u64) -> Result<Self, StartError> {
-        Self::start_at_level(size, Level::NEWEST.get()).await
+        Self::start_as(size, false).await
     }
 
-    /// Like [`start`](Self::start), but bootstraps at feature level `first_level`, as an older release would.
+    /// Like [`start`](Self::start), but the nodes support one more feature level, as they do when an upgrade has
+    /// yet to be finished.
     ///
     /// # Errors
     /// See [`start`](Self::start).
-    pub async fn start_at_level(size: u64, first_level: u16) -> Result<Self, StartError> {
+    pub async fn start_before_upgrade(size: u64) -> Result<Self, StartError> {
+        Self::start_as(size, true).await
+    }
+
+    async fn start_as(size: u64, is_next_release: bool) -> Result<Self, StartError> {
         let failed = |source| StartError::Threads { source };
         let mut ports = Ports::default();
         let (mut sockets, mut addresses) = (Vec::new(), BTreeMap::new());
@@ -149,7 +154,7 @@ impl TestCluster {
         }
         let dir = TempDir::new().map_err(failed)?;
         let (nodes, links) = (BTreeMap::new(), Links::new(&addresses));
-        let mut cluster = Self { nodes, addresses, links, dir, first_level, _ports: ports };
+        let mut cluster = Self { nodes, addresses, links, dir, is_next_release, _ports: ports };
         for (id, sockets) in sockets {
             cluster.start_node(id, Some(sockets)).await?;
         }
@@ -157,18 +162,12 @@ impl TestCluster {
         let read = |node: &Node| node.client().get("-").timeout(TIMEOUT).into_future();
         let responses = try_join_all(cluster.nodes.values().map(read)).await;
         responses.map_err(|error| failed(io::Error::other(error)))?;
-        let level = Level::new(first_level).unwrap_or_default();
-        let bootstrapped = join_all(cluster.nodes.values().map(|node| node.wait_for_level(level)));
-        let late =
-            |_elapsed| failed(io::Error::other(format!("the cluster did not reach level {level}")));
-        timeout(TIMEOUT, bootstrapped).await.map_err(late)?;
         Ok(cluster)
     }
 
     fn node_builder(&self, id: u64) -> Option<NodeBuilder> {
         let dir = self.dir.path().join(format!("node-{id:02}"));
-        let builder = Node::builder(id, dir).ok()?;
-        let mut builder = builder.operate(|operations| operations.first_level = self.first_level);
+        let mut builder = Node::builder(id, dir).ok()?;
         if self.addresses.len() > 1 {
             builder = builder.configure(|config| config.raft.election = ELECTION_TIMEOUT);
         }
@@ -183,7 +182,8 @@ impl TestCluster {
         let builder =
             self.node_builder(id).ok_or_else(|| StartError::Threads { source: unknown() })?;
         let connector = Arc::new(LinkConnector { from: id, links: self.links.clone() });
-        let node = builder.start_with(sockets, connector).await?;
+        let host = Host { connector, is_next_release: self.is_next_release, ..Host::default() };
+        let node = builder.start_with(sockets, host).await?;
         self.nodes.insert(id, node);
         Ok(())
     }

@@ -224,11 +224,6 @@ impl Caller {
         end_with(responses, self.interrupted())
     }
 
-    /// Waits until this node has applied every write that was acknowledged before the call, and returns its position.
-    pub(crate) async fn barrier(&self) -> GrpcResult<Applied> {
-        self.service().barrier(self.timeout).await.map_err(|error| self.reject(&error))
-    }
-
     /// Returns a revision that includes every write that was acknowledged before the call. The users, roles and alarms are then
     /// as recent, but this node need not have applied the keys.
     pub(crate) async fn refresh(&self) -> GrpcResult<u64> {

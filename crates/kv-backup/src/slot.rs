@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the hold of a snapshot is renewed. It expires after a minute.
 const RENEW_EVERY: Duration = Duration::from_secs(10);
 
-/// A handle to the record of one backup. A cluster below feature level 5 ignores all reports.
+/// A handle to the record of one backup.
 #[derive(Clone, Debug)]
 pub struct Slot {
     kv: Client,

@@ -4,7 +4,6 @@ use std::{error::Error, fmt, net::SocketAddr, path::PathBuf, sync::Arc, time::Du
 
 use arc_swap::ArcSwap;
 use kv_replica::ChosenHistory;
-use kv_state::level::Level;
 
 pub use super::tls::TlsConfig;
 
@@ -72,8 +71,6 @@ pub struct OperationsConfig {
     pub audit_writes: bool,
     /// The memory budget for large client requests, in bytes. Requests wait when it is exhausted.
     pub client_memory_bytes: usize,
-    /// The highest feature level at which a new cluster starts. Releases that do not support it cannot join.
-    pub first_level: u16,
     /// The data size above which writes are refused, in bytes. Zero disables the quota.
     pub quota_bytes: u64,
     /// The limits on the history that were set explicitly.
@@ -158,7 +155,6 @@ impl Default for OperationsConfig {
             audit_file: None,
             audit_writes: false,
             client_memory_bytes: 256 << 20,
-            first_level: Level::NEWEST.get(),
             quota_bytes: 0,
             chosen_history: ChosenHistory::default(),
             backup_hold_bytes: 2 << 30,

@@ -60,8 +60,7 @@ pub use membership::{
 };
 pub use progress::Progress;
 pub use repair::{
-    NoResponse, RepairPeers, RepairReport, RepairSource, RepairStatus, Repairer,
-    set_aside::SetAside,
+    RepairPeers, RepairReport, RepairSource, RepairStatus, Repairer, set_aside::SetAside,
 };
 pub use snapshot::{SnapshotJob, SnapshotNews, SnapshotReceiver, SnapshotSource};
 pub use startup::{

@@ -8,7 +8,6 @@ use kv_state::{
     access::{Keys, Need},
     command::{self, Annex},
     first_key,
-    level::{self, Level},
     limits::{Limits, OPERATIONS_MAX, VALUE_BYTES_MAX},
     validation,
 };
@@ -27,7 +26,6 @@ use super::{
 use kv_node::{
     auth::AuthContext,
     base::{holds::Hold, presence::Caller, read_request::ReadRequest},
-    dispatch::bootstrap::CLIENT_LEVEL,
     handle::work::misdirected,
     monitor::inspection::is_diagnostic,
 };
@@ -67,13 +65,6 @@ pub(super) struct Admission {
     throttled: Option<Throttled>,
     /// Whether it must let the responses that wait for memory go first.
     needs_turn: bool,
-}
-
-fn is_read_only_transaction(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::Write(WriteRequest { operation: WriteOperation::Ordered(it), .. }) if it.only_reads()
-    )
 }
 
 /// Returns whether a request is a transaction that brings back earlier values, which it shows by first checking the marker of a
@@ -173,7 +164,7 @@ impl Action {
         }
     }
 
-    fn of(request: Request, is_serializable: bool, level: Level) -> Self {
+    fn of(request: Request, is_serializable: bool) -> Self {
         Self::Read(match request {
             // It changes nothing, so it need not be logged.
             Request::Write(WriteRequest {
@@ -188,10 +179,7 @@ impl Action {
             }
             Request::Write(write) => {
                 return Self::Write {
-                    command: match level >= Level::FOUR {
-                        true => command::encode_compressed(&write),
-                        false => command::encode(&write),
-                    },
+                    command: command::encode_compressed(&write),
                     return_previous: command::returns_previous(&write),
                     returns_data: returns_data(&write),
                     changes_access: matches!(write.operation, WriteOperation::Access(_)),
@@ -291,7 +279,7 @@ impl Service {
     ) -> Result<(Action, Arc<AuthContext>), Fault> {
         let operation = op.label();
         let Op { mut request, ttls, timeout, is_serializable, .. } = op;
-        let (node, mut level) = (self.local.node(), level::needed(&request));
+        let node = self.local.node();
         if timeout.is_zero() {
             return Err(Fault::Timeout { node });
         }
@@ -301,32 +289,13 @@ impl Service {
         if !standby::is_exempt(ctx, &request) {
             self.check_standby(ctx).await?;
         }
-        // A node that lags may not have applied the cluster's feature level yet.
-        if level > Level::ONE
-            && self.dispatcher.forwards_reads()
-            && level > self.view.applied().level
-        {
-            match is_read_only_transaction(&request) {
-                true => level = Level::ONE,
-                false => drop(Box::pin(self.barrier(timeout / 2)).await),
-            }
-        }
-        if level > Level::ONE
-            && ctx.protocol.server_retries()
-            && self.dispatcher.is_about_to_reach(level)
-        {
-            Box::pin(self.dispatcher.wait_for_first_level(level.max(CLIENT_LEVEL), timeout / 2))
-                .await;
-        }
         if let Request::Write(WriteRequest { operation: WriteOperation::Access(change), .. }) =
             &mut request
         {
             if !ctx.protocol.is_etcd() {
                 check_native_name(change)?;
             }
-            let in_force = *self.dispatcher.consensus.level.borrow();
-            Box::pin(self.auth.prepare(auth, change, in_force)).await?;
-            level = level::needed(&request);
+            Box::pin(self.auth.prepare(auth, change)).await?;
         }
 
         match ctx.protocol.is_etcd() {
@@ -336,14 +305,11 @@ impl Service {
             }
             false => validation::check(&self.local.limits, node, &request)?,
         }
-        self.dispatcher.check_level(level)?;
 
         let annex = self.annex_of(ctx, &request, ttls)?;
 
         let lock = ctx.protocol.is_etcd().then(|| joined_queue(&request)).flatten();
-        // In its own statement, so that the lock is not held while a value is compressed.
-        let level = *self.dispatcher.consensus.level.borrow();
-        let mut action = Action::of(request, is_serializable, level);
+        let mut action = Action::of(request, is_serializable);
         if let (Some(annex), Action::Write { command, .. }) = (annex, &mut action) {
             *command = command::with_annex(command, &annex);
         }
@@ -392,7 +358,6 @@ impl Service {
                     let reason = "the TTLs name keys that the write does not put".to_owned();
                     return Err(Fault::BadInput { reason });
                 }
-                // Only a client that has seen the level sends TTLs. If this node lags, the leader still knows it.
                 Ok(Some(Annex::Ttls(ttls)))
             }
             _ => Err(Fault::BadInput { reason: "only a put or a transaction has TTLs".to_owned() }),

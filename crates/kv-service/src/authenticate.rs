@@ -15,7 +15,6 @@ use super::{ConnInfo, Op, Protocol, RequestContext, Service, Transport, WAIT_MAX
 use kv_node::{
     auth::{AuthContext, Principal},
     base::{events::EventKind, read_request::ReadRequest},
-    dispatch::bootstrap::CLIENT_LEVEL,
 };
 
 /// How long a request waits for this node to apply the latest changes to users and roles.
@@ -92,8 +91,7 @@ impl Service {
     ) -> Result<(RequestContext, LoggedIn), Fault> {
         let presented = login.token.clone();
         let principal = self.verify(ctx, login).await?;
-        let terms = (ctx.protocol.is_etcd(), self.view.applied().level);
-        let logged_in = self.auth.issue_token(&principal, presented, terms).await;
+        let logged_in = self.auth.issue_token(&principal, presented, ctx.protocol.is_etcd()).await;
         self.record_login(ctx, principal.name(), logged_in.as_ref().err());
         let (ctx, logged_in) = (RequestContext { principal, ..ctx.clone() }, logged_in?);
         ctx.record_requests(0);
@@ -101,23 +99,19 @@ impl Service {
         Ok((ctx, logged_in))
     }
 
-    /// Ends the token that a context was authenticated with. Below feature level 5, it can only expire.
+    /// Ends the token that a context was authenticated with.
     ///
     /// # Errors
     /// The cluster cannot log that.
     pub async fn logout(self: &Arc<Self>, ctx: &RequestContext) -> Result<(), Fault> {
         let Some(change) = self.auth.logout_of(&ctx.principal) else { return Ok(()) };
         let write = WriteRequest { tag: None, operation: WriteOperation::Access(change) };
-        match self.call(ctx, Op::new(Request::Write(write), LOGOUT_TIMEOUT)).await {
-            Ok(_) | Err(Fault::Unsupported { .. }) => Ok(()),
-            Err(error) => Err(error),
-        }
+        self.call(ctx, Op::new(Request::Write(write), LOGOUT_TIMEOUT)).await.map(drop)
     }
 
     /// Adds an event if a logout is about to sign its user out everywhere.
     pub(super) fn record_logout(&self, ctx: &RequestContext, now_ms: u64) {
-        let level = self.view.applied().level;
-        if self.auth.live.now().is_last_logout(ctx.principal.id(), now_ms, level) {
+        if self.auth.live.now().is_last_logout(ctx.principal.id(), now_ms, Level::BASELINE) {
             let text = format!(
                 "user {} has logged out too often within `auth.token-ttl`, and is signed out everywhere",
                 ctx.principal
@@ -211,12 +205,6 @@ impl Service {
         if self.view.role().leader.is_some() {
             drop(self.refresh(CATCH_UP_TIMEOUT).await);
         }
-    }
-
-    /// Returns the feature level, after waiting for a new cluster to reach the one that clients need.
-    pub async fn settled_level(&self, timeout: Duration) -> Level {
-        self.dispatcher.wait_for_first_level(CLIENT_LEVEL, timeout).await;
-        *self.dispatcher.consensus.level.borrow()
     }
 
     /// Returns the rules that apply to the requests of a context.

@@ -7,7 +7,6 @@ use kv_state::{
     access::Rules,
     audit::AuditScope,
     command::{self, Origin},
-    level::Level,
 };
 use kv_telemetry::metrics::Held;
 use kv_types::{AdminRequest, AdminResponse, Fault, Outcome, Response, Success};
@@ -208,8 +207,7 @@ impl<'a> Call<'a> {
             service.telemetry.metrics.queue.record(queued);
         }
         service.record_load(self.open.iter().map(|(_, it)| it).zip(&results), batch);
-        let (has_time, level) =
-            (Instant::now() < retry_until, *service.dispatcher.consensus.level.borrow());
+        let has_time = Instant::now() < retry_until;
         let mut retry = Retry::default();
         for (((index, mut pending), mut result), bill) in
             std::mem::take(&mut self.open).into_iter().zip(results).zip(batch.take_bills())
@@ -234,7 +232,7 @@ impl<'a> Call<'a> {
                     make_lag_retryable(read, error);
                 }
             }
-            let attempt = Attempt { node: service.local.id, level, kind, server_retries, has_time };
+            let attempt = Attempt { node: service.local.id, kind, server_retries, has_time };
             match pending.retries.decide(&attempt, result) {
                 Decision::Respond(response) => {
                     self.respond(index, pending, (response, bill.charge), Some(batch));
@@ -330,15 +328,14 @@ impl Service {
             Action::Read(request) => Job::Read(request.clone(), Arc::clone(&pending.auth)),
             Action::Admin(request) => Job::Admin(request.clone(), caller),
             Action::Write { command, return_previous, changes_access, operations, .. } => {
-                let has_level_four = || *self.dispatcher.consensus.level.borrow() >= Level::FOUR;
                 let mut command = match pending.auth.rules() {
-                    Rules::Etcd if has_level_four() => {
+                    Rules::Etcd => {
                         pending.auth.attribute_with_rules(command.clone(), *changes_access)
                     }
-                    Rules::Etcd | Rules::Native => pending.auth.attribute(command.clone()),
+                    Rules::Native => pending.auth.attribute(command.clone()),
                 };
                 let needed = if *changes_access { AuditScope::Access } else { AuditScope::Writes };
-                if scope >= needed && pending.operation != Operation::Session && has_level_four() {
+                if scope >= needed && pending.operation != Operation::Session {
                     let (protocol, address) =
                         (pending.ctx.protocol.name(), &*pending.ctx.conn.address);
                     let origin = Origin {

@@ -33,8 +33,8 @@ use kv_node::{
 
 const LOG_TARGET: &str = "kv_server::server::etcd::snapshot";
 
-/// How long a description waits for the first feature level of a new cluster.
-const FIRST_LEVEL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a description waits for the leader to raise the feature level.
+const BASELINE_TIMEOUT: Duration = Duration::from_secs(1);
 const BARRIER_PAUSE: Duration = Duration::from_millis(20);
 const INCOMPLETE: &str =
     "a restore or an import is incomplete, so keys may be missing: wait for it, or run it again";
@@ -54,11 +54,13 @@ impl Service {
 
     /// Returns the description of this node, redacted unless the principal is an operator.
     pub async fn describe(&self, ctx: &RequestContext) -> NodeDescription {
-        // Otherwise the client of a new cluster would be advised to finish an upgrade. A node that has replayed its log knows
-        // the level, and a low one then does mean an upgrade.
-        let may_rise = self.local.may_bootstrap || self.view.applied().index < self.local.log_end;
-        if may_rise && self.view.role().leader.is_some() {
-            self.dispatcher.wait_for_first_level(Level::NEWEST, FIRST_LEVEL_TIMEOUT).await;
+        // Otherwise the client of a new cluster would be advised to finish an upgrade.
+        let is_starting =
+            self.local.may_bootstrap || self.view.applied().index < self.local.log_end;
+        if is_starting && self.view.role().leader.is_some() {
+            let mut level = self.dispatcher.consensus.level.subscribe();
+            let raised = level.wait_for(|level| *level >= Level::BASELINE);
+            drop(tokio::time::timeout(BASELINE_TIMEOUT, raised).await);
         }
         self.disclose(ctx, describe(&self.monitor).await)
     }
@@ -199,7 +201,6 @@ impl Service {
             let result = read(begun + timeout).await;
             let attempt = Attempt {
                 node: self.local.id,
-                level: self.view.applied().level,
                 kind: RequestKind::Read,
                 server_retries: true,
                 has_time: Instant::now() < retry_until,

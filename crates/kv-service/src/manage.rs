@@ -10,7 +10,6 @@ use kv_node::{
 use kv_state::{
     access::{Keys, Need},
     command,
-    level::{self, Level},
 };
 use kv_telemetry::audit::{Record, ResponseRecord};
 use kv_types::{
@@ -30,8 +29,6 @@ use super::{
 const NAMED_MAX: usize = 8;
 /// The time for which a listing waits for a quorum. Without one, it shows the local state.
 const USAGE_WAIT: Duration = Duration::from_secs(1);
-/// The time for which a change waits for a new cluster to reach its feature level.
-const LEVEL_WAIT: Duration = Duration::from_secs(5);
 
 impl Service {
     /// Executes an operator's request.
@@ -198,7 +195,6 @@ impl Service {
             auth.check(Need::Admin)?;
             command::validate(command.clone())
                 .map_err(|error| Fault::BadInput { reason: error.to_string() })?;
-            self.require_limits(timeout).await?;
             self.check_standby(ctx).await
         };
         if let Err(error) = checked.await {
@@ -221,16 +217,6 @@ impl Service {
             .events
             .add(EventKind::Limit, &format!("user {} has {verb} {summary}", ctx.principal));
         Ok(())
-    }
-
-    /// Checks that the feature level has limits. A node that has just started cannot tell a new cluster, which is about to reach
-    /// that level, from a young one that is being upgraded, so it waits to see.
-    async fn require_limits(&self, timeout: Duration) -> Outcome<()> {
-        if self.view.applied().level >= Level::SIX {
-            return Ok(());
-        }
-        self.dispatcher.wait_for_first_level(Level::SIX, LEVEL_WAIT.min(timeout / 2)).await;
-        level::check(self.local.node(), Level::SIX, self.barrier(timeout / 2).await?.level)
     }
 
     async fn disconnect(&self, ctx: &RequestContext, node: u64, connection: u64) -> Outcome<bool> {

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_state::{command, level::Level};
+use kv_state::command;
 use kv_telemetry::jobs::Job as BackgroundJob;
 use kv_types::{AccessChange, Redacted, Request, WriteOperation, WriteRequest};
 use tokio::time::Instant;
@@ -48,23 +48,20 @@ pub(crate) async fn extend_tokens(service: Arc<Service>) {
     let ctx = service.internal_context();
     while !service.view.is_stopping() {
         let (now_ms, tokens) = service.auth.next_extensions().await;
-        if service.view.applied().level >= Level::FOUR {
-            let change = AccessChange::ExtendTokens { now_ms, tokens: tokens.clone() };
-            let write = WriteRequest { tag: None, operation: WriteOperation::Access(change) };
-            let command = service.auth_of(&ctx).attribute(command::encode(&write));
-            // It bypasses the pipeline, because it must not count as a client's request.
-            let job =
-                Job::Write { command, return_previous: false, claim: None, caller: Caller::NODE };
-            let deadline = Instant::now() + PROPOSAL_TIMEOUT;
-            let batch = service.dispatcher.dispatch([job].into_iter(), deadline, None);
-            let is_applied = matches!(batch.wait_until(deadline).await.pop(), Some(Some(Ok(_))))
-                && service.barrier(PROPOSAL_TIMEOUT).await.is_ok();
-            if is_applied {
-                service.local.jobs.succeeded(BackgroundJob::Tokens);
-                service.auth.confirm_extensions(&tokens);
-            } else {
-                service.local.jobs.failed(BackgroundJob::Tokens, "their use cannot be logged");
-            }
+        let change = AccessChange::ExtendTokens { now_ms, tokens: tokens.clone() };
+        let write = WriteRequest { tag: None, operation: WriteOperation::Access(change) };
+        let command = service.auth_of(&ctx).attribute(command::encode(&write));
+        // It bypasses the pipeline, because it must not count as a client's request.
+        let job = Job::Write { command, return_previous: false, claim: None, caller: Caller::NODE };
+        let deadline = Instant::now() + PROPOSAL_TIMEOUT;
+        let batch = service.dispatcher.dispatch([job].into_iter(), deadline, None);
+        let is_applied = matches!(batch.wait_until(deadline).await.pop(), Some(Some(Ok(_))))
+            && service.barrier(PROPOSAL_TIMEOUT).await.is_ok();
+        if is_applied {
+            service.local.jobs.succeeded(BackgroundJob::Tokens);
+            service.auth.confirm_extensions(&tokens);
+        } else {
+            service.local.jobs.failed(BackgroundJob::Tokens, "their use cannot be logged");
         }
         // This also batches the extensions of many tokens.
         tokio::time::sleep(RETRY_INTERVAL).await;

@@ -10,19 +10,18 @@
 //! | 6 | 0.6.0 | command version 8: limits; the role `backup`; holds that outlast a recovery, and whose sizes are recorded |
 //! | 7 | 0.7.0 | command version 9: writes that create their leases; tokens with a nonce, and 10,000 logouts for each user |
 //!
-//! The level is part of the replicated state. Once every member supports the next one, an operator raises it with a command
-//! in the log, which takes effect from the next entry on. It can never be lowered.
+//! The level is part of the replicated state. A command in the log raises it, from the next entry on, and it can never be
+//! lowered. Every log starts at level 1. A leader logs the steps to [`Level::BASELINE`] before any other command, so only the
+//! code that applies entries meets lower levels. An operator raises it further, once every member supports that.
 //!
-//! 1. A node sends, logs or stores nothing of a level before that level is active on it.
+//! 1. A node sends, logs or stores nothing of a level above the baseline before that level is active on it.
 //! 2. Any change to the effect of an entry must depend on the level of the state, and keep the old behaviour below it,
 //!    because old entries are replayed at their own level.
 //! 3. `IDENTITY` records the level before any other file requires it, so an older release rejects the directory as a whole.
 
 use std::fmt;
 
-use kv_types::{
-    AccessChange, AdminRequest, Fault, Levels, Request, Secret, WriteOperation, WriteRequest,
-};
+use kv_types::{AccessChange, Levels, Secret};
 use lsm_store::formats::Formats;
 
 use crate::user::subjects;
@@ -35,7 +34,7 @@ pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 pub struct Level(u16);
 
 impl Level {
-    /// The initial level of every cluster.
+    /// Release 0.1.0, and the start of every log.
     pub const ONE: Self = Self(1);
     /// Release 0.2.0.
     pub const TWO: Self = Self(2);
@@ -49,6 +48,8 @@ impl Level {
     pub const SIX: Self = Self(6);
     /// Release 0.7.0.
     pub const SEVEN: Self = Self(7);
+    /// The lowest level at which this release logs commands. Every release that it connects to supports it.
+    pub const BASELINE: Self = Self::SEVEN;
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self::SEVEN;
 
@@ -68,6 +69,11 @@ impl Level {
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
+    }
+
+    /// Returns the levels after this one, up to `target`. The log passes through each.
+    pub fn steps_to(self, target: Self) -> impl Iterator<Item = Self> {
+        (self.0..target.0).map(|number| Self(number + 1))
     }
 
     /// Returns the first release that supports this level.
@@ -97,21 +103,6 @@ impl Level {
             5 => 7,
             6 => 8,
             _ => 9,
-        }
-    }
-
-    /// Returns the level that commands of this version require.
-    #[must_use]
-    #[inline]
-    pub const fn of_command(version: u8) -> Self {
-        match version {
-            ..=3 => Self::ONE,
-            4 => Self::TWO,
-            5 => Self::THREE,
-            6 => Self::FOUR,
-            7 => Self::FIVE,
-            8 => Self::SIX,
-            _ => Self::SEVEN,
         }
     }
 
@@ -146,34 +137,8 @@ pub const fn told(newest: Level, in_force: Level) -> Levels {
     Levels { lowest: Level::ONE.0, highest: newest.0, in_force: in_force.0 }
 }
 
-/// Returns the level that a request requires.
-#[must_use]
-#[inline]
-pub const fn needed(request: &Request) -> Level {
-    match request {
-        Request::Write(WriteRequest { operation: WriteOperation::Update(_), .. }) => Level::TWO,
-        Request::Write(WriteRequest { operation: WriteOperation::Access(change), .. }) => {
-            level_of(change)
-        }
-        Request::Write(WriteRequest {
-            operation:
-                WriteOperation::Ordered(_)
-                | WriteOperation::GrantLeaseAs { .. }
-                | WriteOperation::Import(_),
-            ..
-        }) => Level::THREE,
-        Request::Admin(AdminRequest::RecordBackup { .. }) => Level::FOUR,
-        Request::Admin(AdminRequest::Backup(_)) => Level::FIVE,
-        Request::Write(_)
-        | Request::Get(_)
-        | Request::Range(_)
-        | Request::Admin(_)
-        | Request::Watch(_) => Level::ONE,
-    }
-}
-
-/// Returns the feature level that a change requires.
-pub const fn level_of(change: &AccessChange) -> Level {
+/// Returns the feature level that introduced a change, which determines its encoding.
+pub(crate) const fn level_of(change: &AccessChange) -> Level {
     let (user, role) = subjects(change);
     // Older nodes reject such names.
     if !is_simple_name(user.as_bytes()) || !is_simple_name(role.as_bytes()) {
@@ -220,26 +185,6 @@ const fn is_simple_name(mut name: &[u8]) -> bool {
         name = rest;
     }
     is_short
-}
-
-/// Checks that a cluster at level `in_force` accepts a write that requires `needed`.
-///
-/// # Errors
-/// [`Fault::Unsupported`], attributed to `node`.
-pub fn check(node: u64, needed: Level, in_force: Level) -> Result<(), Fault> {
-    if needed <= in_force {
-        return Ok(());
-    }
-    Err(Fault::Unsupported {
-        node,
-        reason: format!(
-            "the cluster is at level {in_force}, and this write needs level {needed} (node {node})"
-        ),
-        advice: format!(
-            "install release {} or newer on every node, then run `kvctl upgrade finish`",
-            needed.release()
-        ),
-    })
 }
 
 /// The error for a cluster at a level that this release does not support.

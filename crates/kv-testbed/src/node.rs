@@ -9,7 +9,7 @@ use futures::{
 use kv_node::parts::NodeParts;
 use kv_runtime::simulation::Process;
 use kv_server::{
-    ServerFailure, StopHandle,
+    Host, ServerFailure, StopHandle,
     config::{OperationsConfig, ServerConfig},
     server::simulation,
 };
@@ -40,8 +40,8 @@ impl Node {
         let (own_process, network) = (process.clone(), Arc::new(interface.clone()));
         let main = process.spawn_thread("main", move || {
             let backlogs = [config.listen_client, config.listen_peer].map(|it| network.listen(it));
-            let server =
-                simulation::start(&config, &operations, backlogs, network.clone(), Arc::new(disk));
+            let host = Host { connector: network.clone(), vfs: Arc::new(disk), ..Host::default() };
+            let server = simulation::start(&config, &operations, backlogs, host);
             let server = server
                 .unwrap_or_else(|error| panic!("node {} does not start: {error}", config.node_id));
             drop(started.send((Arc::clone(simulation::parts(&server)), server.stop_handle())));

@@ -17,7 +17,7 @@ pub const ROOT: &str = "root";
 pub const OPERATOR: &str = "operator";
 /// The built-in role for reading all keys.
 pub const READER: &str = "reader";
-/// The built-in role for backups, which reads all keys, users and roles. It needs feature level 6.
+/// The built-in role for backups, which reads all keys, users and roles.
 pub const BACKUP: &str = "backup";
 /// The role for reading the metrics, and nothing else. It is stored as an ordinary role without permissions, which every release and
 /// backup format can hold. With permissions, it has only those.
@@ -26,7 +26,7 @@ pub const METRICS: &str = "metrics";
 /// The key that marks a store whose restore from a snapshot is incomplete.
 pub const RESTORE_MARKER: &str = "__restore";
 
-/// The only user while a restore fills a cluster that was open. From feature level 7, restoring the real users removes it.
+/// The only user while a restore fills a cluster that was open. Restoring the real users removes it.
 pub const RESTORE_USER: &str = "__restore";
 
 /// The name of an empty role that exists while an import from etcd is incomplete. A key would use up one of etcd's revisions.
@@ -45,8 +45,7 @@ pub const LOCKED_HASH: &str = "!";
 /// The maximum length of the name of a user or role.
 pub const NAME_BYTES_MAX: usize = 1_024;
 
-/// Returns whether a user or role can have this name. Below feature level 4, a name has at most 64 letters, digits and
-/// characters of `.-_@+`.
+/// Returns whether a user or role can have this name.
 #[must_use]
 pub fn is_valid_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len())
@@ -176,7 +175,7 @@ pub enum AccessChange {
         /// The role.
         role: String,
     },
-    /// Revokes a role from a user. From feature level 4, this fails if the user does not have it.
+    /// Revokes a role from a user. This fails if the user does not have it.
     Revoke {
         /// The user.
         user: String,
@@ -193,21 +192,21 @@ pub enum AccessChange {
         /// The role's name.
         role: String,
     },
-    /// Adds a permission to a role. From feature level 4, this fails for an empty range.
+    /// Adds a permission to a role. This fails for an empty range.
     Allow {
         /// The role.
         role: String,
         /// The permission to add.
         permission: Permission,
     },
-    /// Removes a permission from a role. From feature level 4, this fails if the role does not have it.
+    /// Removes a permission from a role. This fails if the role does not have it.
     Deny {
         /// The role.
         role: String,
         /// The permission, exactly as it was added.
         permission: Permission,
     },
-    /// Enables authentication. From feature level 4, enabling it again keeps the token signing key.
+    /// Enables authentication. Enabling it again keeps the token signing key.
     Enable {
         /// The random token signing key; the node that receives the request fills it in.
         token_key: Vec<u8>,
@@ -260,7 +259,7 @@ pub enum AccessChange {
         /// Whether it is raised.
         is_active: bool,
     },
-    /// Ends one login, because its user has logged out. Needs level 5.
+    /// Ends one login, because its user has logged out.
     EndToken {
         /// The token.
         token: TokenId,
@@ -423,7 +422,7 @@ pub struct AccessReport {
 
 impl AccessReport {
     /// Returns all roles, including the built-in ones that no added role replaces. [`BACKUP`] is included only if
-    /// a user has it, since a cluster below level 6 has no such role.
+    /// a user has it.
     #[must_use]
     pub fn all_roles(&self) -> Vec<(&str, Vec<Permission>)> {
         let all = || KeyRange::prefix("");

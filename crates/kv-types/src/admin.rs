@@ -77,13 +77,13 @@ pub enum AdminRequest {
         /// The time in milliseconds since the Unix epoch.
         unix_ms: u64,
     },
-    /// Records that a backup exists. Needs level 4, and returns [`Response::Written`](crate::Response::Written) with the
+    /// Records that a backup exists. Returns [`Response::Written`](crate::Response::Written) with the
     /// store's unchanged revision.
     RecordBackup {
         /// The time of the state that the backup holds, in milliseconds since the Unix epoch.
         unix_ms: u64,
     },
-    /// Concerns the backups on record, the history that they hold, or the incarnation. Needs level 5.
+    /// Concerns the backups on record, the history that they hold, or the incarnation.
     Backup(BackupRequest),
     /// Removes all compacted history from the files of the receiving node, including its log. The response is `Written`. It must
     /// be the only request in its batch.
@@ -133,9 +133,9 @@ pub enum MemberChange {
         /// The learner to promote.
         promote: u64,
     },
-    /// Adds a learner that is known by its peer URLs, and that publishes its client URLs when it starts. Needs level 4.
+    /// Adds a learner that is known by its peer URLs, and that publishes its client URLs when it starts.
     AddByUrls(Growing<NewMember>),
-    /// Changes the name or the URLs of a member. Needs level 4.
+    /// Changes the name or the URLs of a member.
     Update(Growing<MemberUpdate>),
 }
 

@@ -1,4 +1,4 @@
-//! What a cluster knows about its backups, and about the restore that it stems from. All of it needs feature level 5.
+//! What a cluster knows about its backups, and about the restore that it stems from.
 
 use std::{fmt, ops::Range, str::FromStr, time::Duration};
 

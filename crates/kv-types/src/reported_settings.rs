@@ -6,5 +6,3 @@ pub const AUTH_REQUIRED: &str = "auth.required";
 pub const INSECURE: &str = "node.insecure";
 /// Whether the node refuses plaintext, whatever the cluster demands.
 pub const TLS_REQUIRED: &str = "tls.required";
-/// The feature level that a new cluster should reach. Only reported while the store is unused.
-pub const FIRST_LEVEL: &str = "node.first-level";

@@ -6,9 +6,6 @@
 /// The start of the name of each such role.
 pub const ROLE_PREFIX: &str = "revoked:";
 
-/// The feature level from which all nodes enforce revocations.
-pub const LEVEL: u16 = 5;
-
 /// The certificates that are revoked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Revocation<'a> {

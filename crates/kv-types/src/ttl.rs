@@ -1,4 +1,4 @@
-//! [`Ttls`]: the keys of a write that expire, from protocol version 12 and feature level 7.
+//! [`Ttls`]: the keys of a write that expire.
 
 use std::collections::{BTreeMap, BTreeSet};
 

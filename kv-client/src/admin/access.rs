@@ -16,7 +16,7 @@ use crate::kv::operation::mismatch;
 /// `anonymous`, which stands for unauthenticated clients. Until authentication is [enabled](Self::enable), every client
 /// has all permissions.
 ///
-/// Requires [feature level](crate::ClusterStatus::level) 3. [Example](crate::Credentials)
+/// [Example](crate::Credentials)
 #[derive(Clone, Debug)]
 pub struct Access {
     client: Client,
@@ -137,8 +137,8 @@ impl Access {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if there is no such user, if it is the last with the role `root`, or, from feature level
-    /// 4, if it does not have the role; or any write error.
+    /// [`ErrorKind::Refused`] if there is no such user, if it is the last with the role `root`, or
+    /// if it does not have the role; or any write error.
     pub async fn revoke(&self, user: impl Into<String>, role: impl Into<String>) -> Result<()> {
         self.change(AccessChange::Revoke { user: user.into(), role: role.into() }).await
     }
@@ -183,7 +183,7 @@ impl Access {
     /// [Example](Self::remove_role)
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if there is no such role, or, from feature level 4, if it does not have the permission;
+    /// [`ErrorKind::Refused`] if there is no such role, or if it does not have the permission;
     /// or any write error.
     pub async fn deny(&self, role: impl Into<String>, permission: Permission) -> Result<()> {
         self.change(AccessChange::Deny { role: role.into(), permission }).await
@@ -198,7 +198,7 @@ impl Access {
     }
 
     /// Replaces the key that signs tokens, which invalidates all of them. Clients with a password or key log in again by
-    /// themselves; those with only a token need a new one. Requires [feature level](crate::ClusterStatus::level) 4.
+    /// themselves; those with only a token need a new one.
     ///
     /// ```
     /// # kv_server::testing::run_on(1, async |cluster| {
@@ -220,7 +220,7 @@ impl Access {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Unsupported`] below feature level 4; or any write error.
+    /// Any write error.
     pub async fn rotate_token_key(&self) -> Result<()> {
         // The node generates the key.
         self.change(AccessChange::RotateTokenKey { token_key: Redacted::new(Vec::new()) }).await

@@ -8,21 +8,19 @@ use kv_types::{
 };
 
 use crate::client::Client;
-use crate::error::{Effect, ErrorKind, Result};
+use crate::error::{Effect, Result};
 use crate::kv::history::system_time;
 use crate::kv::operation::mismatch;
 
 impl Client {
-    /// Returns the backups and the incarnation, or `None` below feature level 5. For [tools](crate::tools).
+    /// Returns the backups and the incarnation. For [tools](crate::tools).
     ///
     /// # Errors
     /// The request fails, or the user lacks the permission.
-    pub async fn backups(&self) -> Result<Option<Backups>> {
-        match self.administer(AdminRequest::Backup(BackupRequest::List)).await {
-            Ok(Response::Admin(AdminResponse::Backups(backups))) => Ok(Some(backups.into_inner())),
-            Ok(other) => Err(mismatch("a list of backups", &other, Effect::None)),
-            Err(error) if error.kind() == ErrorKind::Unsupported => Ok(None),
-            Err(error) => Err(error),
+    pub async fn backups(&self) -> Result<Backups> {
+        match self.administer(AdminRequest::Backup(BackupRequest::List)).await? {
+            Response::Admin(AdminResponse::Backups(backups)) => Ok(backups.into_inner()),
+            other => Err(mismatch("a list of backups", &other, Effect::None)),
         }
     }
 

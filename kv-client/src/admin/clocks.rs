@@ -11,9 +11,6 @@ use super::cluster::{Cluster, STATUS_TIMEOUT};
 use super::survey::{Survey, ask};
 use crate::error::{Effect, Error, ErrorKind, Result};
 
-/// The feature level of the first release that reports its cluster time.
-const CLUSTER_TIME_LEVEL: u16 = 6;
-
 /// One reading of the voters' clocks, in milliseconds since the Unix epoch.
 #[derive(Clone, Debug)]
 pub struct VoterClocks {
@@ -77,11 +74,11 @@ impl Cluster {
         self.clocks().await.best_ms()
     }
 
-    /// Returns the `/node.json` of a member, or `None` if that lacks the cluster time. For [tools](crate::tools).
+    /// Returns the `/node.json` of a member. For [tools](crate::tools).
     ///
     /// # Errors
     /// No node responds, or the user may neither operate the cluster nor read all keys.
-    pub async fn timed_summary(&self) -> Result<Option<String>> {
+    pub async fn member_summary(&self) -> Result<String> {
         let unknown = || {
             let (message, hint) = ("no member has responded", "check `kvctl status`");
             Error::new(ErrorKind::Unavailable, Effect::None, message, hint)
@@ -90,10 +87,7 @@ impl Cluster {
         let info =
             self.first_info(|it| it.status.members.iter().any(|member| member.id == it.status.id));
         let info = info.await.ok_or_else(unknown)?;
-        if info.description.levels.highest < CLUSTER_TIME_LEVEL {
-            return Ok(None);
-        }
-        node_summary(self, info.status.id).await?.ok_or_else(unknown).map(Some)
+        node_summary(self, info.status.id).await?.ok_or_else(unknown)
     }
 }
 

@@ -11,11 +11,9 @@ impl Client {
     /// # Errors
     /// The request fails, or the user lacks the permission.
     pub async fn limits(&self) -> Result<Vec<Limit>> {
-        match self.manage(ManageRequest::Limits).await {
-            Ok(ManageResponse::Limits(limits)) => Ok(limits),
-            Ok(_) => Err(unexpected()),
-            Err(error) if error.kind() == ErrorKind::Unsupported => Ok(Vec::new()),
-            Err(error) => Err(error),
+        match self.manage(ManageRequest::Limits).await? {
+            ManageResponse::Limits(limits) => Ok(limits),
+            _ => Err(unexpected()),
         }
     }
 

@@ -21,7 +21,7 @@ pub(crate) const NOT_CONTACTED: &str = "not contacted, as it is not among the en
 /// A member that prevents the level from being raised.
 ///
 /// ```
-/// # kv_server::testing::run_at_level(3, 1, async |cluster| {
+/// # kv_server::testing::run_before_upgrade(3, async |cluster| {
 /// # let kv = cluster.client();
 /// # cluster.kill(3).await;
 /// // Node 3 has been stopped, perhaps to install a new release.
@@ -55,7 +55,7 @@ impl Cluster {
     /// then no longer be downgraded to a release that does not support it. Does nothing if the level is in force already.
     ///
     /// ```
-    /// # kv_server::testing::run_at_level(3, 1, async |cluster| {
+    /// # kv_server::testing::run_before_upgrade(3, async |cluster| {
     /// # let kv = cluster.client();
     /// // All nodes run the new release, and it has proved itself.
     /// let before = kv.cluster().status().await?;
@@ -65,8 +65,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if a member is down or its release is too old; [`ErrorKind::Unsupported`] if the leader's release
-    /// is too old; or any write error.
+    /// [`ErrorKind::Refused`] if a member is down or its release is too old; or any write error.
     pub async fn finish_upgrade(&self) -> Result<u16> {
         let status = self.status().await?;
         if status.level_possible > status.level {
@@ -79,11 +78,12 @@ impl Cluster {
     /// Raises the cluster to this level, and returns the level in force, which may already be higher.
     ///
     /// ```
-    /// # kv_server::testing::run_at_level(1, 1, async |cluster| {
+    /// # kv_server::testing::run_before_upgrade(1, async |cluster| {
     /// # let kv = cluster.client();
     /// use kv_client::ErrorKind;
     ///
-    /// assert_eq!(kv.cluster().raise_level(2).await?, 2);
+    /// let next = kv.cluster().status().await?.level + 1;
+    /// assert_eq!(kv.cluster().raise_level(next).await?, next);
     /// let error = kv.cluster().raise_level(1000).await.expect_err("no release supports it yet");
     /// assert_eq!(error.kind(), ErrorKind::Refused);
     /// # Ok(()) });

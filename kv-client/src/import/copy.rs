@@ -267,13 +267,11 @@ impl Copy {
         ))
     }
 
-    /// Keeps the cluster from reusing lease ids and auth revisions of the source, unless it is below feature level 5.
+    /// Keeps the cluster from reusing lease ids and auth revisions of the source.
     async fn begin_incarnation(&self) -> Result<(), ImportError> {
         let incarnation = self.kv.new_incarnation(IncarnationOrigin::Import, 0).await;
-        match self.kv.change_backups(BackupChange::Begin { incarnation, revision: 0 }).await {
-            Err(error) if error.kind() != ErrorKind::Unsupported => Err(ImportError::Write(error)),
-            Ok(_) | Err(_) => Ok(()),
-        }
+        let begin = BackupChange::Begin { incarnation, revision: 0 };
+        self.kv.change_backups(begin).await.map(drop).map_err(ImportError::Write)
     }
 
     /// Fails if the changes of a revision are beyond the cluster's limits. Stores nothing, as no store is at revision 0.

@@ -116,7 +116,7 @@ impl Client {
     }
 
     /// Records that a backup holds the state of the store as of `covers`, for the backup's age in the metrics and in
-    /// `kvctl doctor`. Requires read access to all keys, creates no revision, and does nothing below feature level 4.
+    /// `kvctl doctor`. Requires read access to all keys, and creates no revision.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -129,10 +129,7 @@ impl Client {
     /// # Errors
     /// Fails like a write.
     pub async fn record_backup(&self, covers: SystemTime) -> Result<()> {
-        match self.administer(AdminRequest::RecordBackup { unix_ms: unix_ms(covers) }).await {
-            Err(error) if error.kind() == ErrorKind::Unsupported => Ok(()),
-            result => result.map(drop),
-        }
+        self.administer(AdminRequest::RecordBackup { unix_ms: unix_ms(covers) }).await.map(drop)
     }
 
     /// Returns the revision of a point in the history, if one is given. For [tools](crate::tools).
@@ -169,12 +166,9 @@ impl Client {
                     }));
                 }
                 Ok(other) => return Err(mismatch("a lookup of times", &other, Effect::None)),
-                // An older release has recorded none.
-                Err(error) if error.kind() == ErrorKind::Unsupported => break,
                 Err(error) => return Err(error),
             }
         }
-        all.resize(changes.len(), Stamp::default());
         Ok(all)
     }
 }

@@ -1,7 +1,7 @@
 //! Writes whose keys expire.
 //!
-//! From feature level 7, the write creates its leases itself, and each ends when its last key leaves it. Below that, the client
-//! grants them first, and they last for their TTL: it cannot tell whether a program has attached other keys.
+//! The write creates its leases itself, and each ends when its last key leaves it. If it has more TTLs than a request can carry,
+//! the client grants them first, and they last for their TTL: it cannot tell whether a program has attached other keys.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "only puts and transactions have TTLs")]
 
@@ -15,9 +15,6 @@ use crate::admin::limits::unexpected;
 use crate::client::Client;
 use crate::coordination::fence::Fence;
 use crate::error::{Effect, Error, Result};
-
-/// The feature level at which a write creates its leases.
-pub(crate) const TTL_LEVEL: u16 = 7;
 
 /// Returns a TTL in milliseconds, if a lease can have it.
 pub(crate) fn checked_ms(ttl: Duration) -> Result<u64> {
@@ -35,7 +32,7 @@ impl Client {
         fence: Option<&Fence>,
     ) -> Result<Response> {
         let (operation, ttls) = self.prepare_write(operation, ttls, fence)?;
-        if ttls.is_empty() || ttls.check().is_ok() && self.has_level(TTL_LEVEL).await? {
+        if ttls.is_empty() || ttls.check().is_ok() {
             return self.send_write((operation, ttls), fence, None).await;
         }
         Box::pin(self.grant_and_write(operation, &ttls, fence)).await
@@ -91,7 +88,7 @@ pub trait LeaseHistory {
 impl LeaseHistory for Client {
     async fn created_leases(&self, mut after: u64, upto: u64) -> Result<BTreeMap<u64, u64>> {
         let mut ttls_ms = BTreeMap::new();
-        while after < upto && self.has_level(TTL_LEVEL).await? {
+        while after < upto {
             let response = self.manage(ManageRequest::CreatedLeases { after, upto }).await?;
             let ManageResponse::CreatedLeases(page) = response else { return Err(unexpected()) };
             ttls_ms.extend(page.ttls_ms);

@@ -31,7 +31,6 @@ use crate::net::connection::Link;
 use crate::net::credentials::Credentials;
 use crate::net::incompatible::Incompatible;
 use crate::net::job::{ControlJob, Lane, NodeInfo};
-use crate::net::level::KnownLevel;
 use crate::net::transport::Transport;
 
 /// How often to verify a known leader.
@@ -126,7 +125,6 @@ impl Endpoint {
 pub struct Directory {
     this: Weak<Self>,
     pub(crate) background: Background,
-    pub(crate) level: KnownLevel,
     transport: Transport,
     credentials: Option<Credentials>,
     cluster: Arc<OnceLock<ClusterId>>,
@@ -185,7 +183,6 @@ impl Directory {
         let directory = Arc::new_cyclic(|this| Self {
             this: this.clone(),
             background: Background::new(),
-            level: KnownLevel::default(),
             transport: options.transport,
             credentials: options.credentials,
             cluster: Arc::new(OnceLock::new()),
@@ -252,9 +249,7 @@ impl Directory {
     /// Records a completed handshake. Returns whether the cluster was recreated since this node's previous one.
     pub(crate) fn record_handshake(&self, server: &Hello) -> bool {
         self.record_response();
-        let is_recreated = self.record_storage(server);
-        self.level.learn(server.levels.map_or(0, |levels| levels.in_force));
-        is_recreated
+        self.record_storage(server)
     }
 
     fn record_storage(&self, server: &Hello) -> bool {
@@ -268,7 +263,6 @@ impl Directory {
         self.leader.store(NONE, Ordering::Release);
         self.leader_term.store(0, Ordering::Release);
         self.members_at.store(0, Ordering::Relaxed);
-        self.level.reset();
         self.cluster_number.fetch_add(1, Ordering::AcqRel);
         tracing::warn!(node = node.get(), "the cluster was recreated");
         true

@@ -10,7 +10,6 @@ pub(crate) mod credentials;
 pub(crate) mod endpoints;
 pub(crate) mod incompatible;
 pub(crate) mod job;
-pub(crate) mod level;
 pub(crate) mod retry;
 pub(crate) mod sendable;
 pub(crate) mod session;

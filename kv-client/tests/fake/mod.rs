@@ -17,10 +17,10 @@ use std::task::Poll;
 use bytes::Bytes;
 use futures::future::join_all;
 use kv_types::{
-    AdminRequest, AdminResponse, CLIENT_FRAME_BYTES, Fault, Growing, KeyValue, LoggedIn, Login,
-    ManageRequest, ManageResponse, MemberChange, MemberStatus, NodeDescription, NodeStatus,
-    OLDEST_VERSION, Outcome, Projection, Request, Response, Role, SessionTag, StorageState,
-    TimedRequest, WatchRequest, WriteOperation, WriteRequest, ttl::Ttls,
+    AdminRequest, AdminResponse, BackupRequest, CLIENT_FRAME_BYTES, Fault, Growing, KeyValue,
+    LoggedIn, Login, ManageRequest, ManageResponse, MemberChange, MemberStatus, NodeDescription,
+    NodeStatus, OLDEST_VERSION, Outcome, Projection, Request, Response, Role, SessionTag,
+    StorageState, TimedRequest, WatchRequest, WriteOperation, WriteRequest, ttl::Ttls,
 };
 use parking_lot::Mutex;
 use raft_core::NodeId;
@@ -198,12 +198,11 @@ impl Fake {
             AdminRequest::Stamps { changes } => {
                 return Ok(AdminResponse::Stamps(vec![Default::default(); changes.len()]));
             }
-            // Like a cluster below feature level 5.
-            AdminRequest::Backup(_) => {
-                let (reason, advice) = ("the fake keeps no backups".to_owned(), String::new());
-                return Err(Fault::Unsupported { node: 0, reason, advice });
+            AdminRequest::Backup(BackupRequest::List) => {
+                return Ok(AdminResponse::Backups(Growing::default()));
             }
-            AdminRequest::RevisionAt { .. }
+            AdminRequest::Backup(_)
+            | AdminRequest::RevisionAt { .. }
             | AdminRequest::RecordBackup { .. }
             | AdminRequest::Defragment
             | AdminRequest::Space(_)

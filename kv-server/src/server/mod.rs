@@ -26,10 +26,8 @@ use kv_node::{base::lifecycle::Lifecycle, discovery::EtcdSource, start::Node};
 use kv_replica::{Progress, StartReport};
 use kv_runtime::Runtime;
 use kv_service::Service;
-use kv_state::level::Level;
 use lsm_store::vfs::{RealVfs, Vfs};
 use tokio::{
-    sync::watch,
     task::{JoinHandle, JoinSet},
     time::{Instant, timeout_at},
 };
@@ -60,6 +58,23 @@ pub struct Server {
     in_process: InProcessConnector,
     client_addr: SocketAddr,
     peer_addr: SocketAddr,
+}
+
+/// What a node runs on. The default is TCP and the real file system.
+#[derive(Clone, Debug)]
+pub struct Host {
+    /// The transport to its peers.
+    pub connector: Arc<dyn Connector>,
+    /// The file system of its data directory.
+    pub vfs: Arc<dyn Vfs>,
+    /// Whether it poses as the next release, with one more feature level. Such data is only good for tests.
+    pub is_next_release: bool,
+}
+
+impl Default for Host {
+    fn default() -> Self {
+        Self { connector: Arc::new(TcpConnector), vfs: Arc::new(RealVfs), is_next_release: false }
+    }
 }
 
 /// A handle that stops a [`Server`]. It is cheap to clone and may outlive the server.
@@ -114,37 +129,21 @@ impl Server {
             let dir = config.data_dir.display();
             tracing::warn!(%dir, %error, "cannot restrict the permissions of the data directory; other users may be able to read it");
         }
-        let (connector, vfs) = (Arc::new(TcpConnector), Arc::new(RealVfs));
-        start::start(config, sockets, connector, vfs, operations, progress, etcd)
+        start::start(config, operations, sockets, Host::default(), progress, etcd)
     }
 
-    /// Starts a node on bound sockets. It dials peers through `connector` and stores its data on `vfs`. Intended for
-    /// tests and for embedding.
+    /// Starts a node on bound sockets, with the network and the file system of `host`.
     ///
     /// # Errors
     /// See [`Server::start`].
     pub fn start_on(
         config: &ServerConfig,
-        listeners: Listeners,
-        connector: Arc<dyn Connector>,
-        vfs: Arc<dyn Vfs>,
-    ) -> Result<Self, StartError> {
-        Self::start_on_with(config, &OperationsConfig::default(), listeners, connector, vfs)
-    }
-
-    /// Like [`Server::start_on`], with additional operational settings.
-    ///
-    /// # Errors
-    /// See [`Server::start`].
-    pub fn start_on_with(
-        config: &ServerConfig,
         operations: &OperationsConfig,
         listeners: Listeners,
-        connector: Arc<dyn Connector>,
-        vfs: Arc<dyn Vfs>,
+        host: Host,
     ) -> Result<Self, StartError> {
         let sockets = Sockets::adopt(listeners, config, operations)?;
-        start::start(config, sockets, connector, vfs, operations, None, None)
+        start::start(config, operations, sockets, host, None, None)
     }
 
     /// Returns a connector for in-process clients, which bypasses the network. Dial [`Server::client_addr`] with it.
@@ -175,11 +174,6 @@ impl Server {
     #[must_use]
     pub fn stop_handle(&self) -> StopHandle {
         StopHandle(Arc::clone(self.node.lifecycle()))
-    }
-
-    /// Subscribes to the feature level of the cluster.
-    pub(crate) fn level(&self) -> watch::Receiver<Level> {
-        self.node.level()
     }
 
     /// Returns the handle through which the host process controls the node.

@@ -2,18 +2,16 @@
 
 use std::sync::Arc;
 
-use kv_net::Connector;
 use kv_node::parts::NodeParts;
-use lsm_store::vfs::Vfs;
 
 pub use super::listen::socket::Backlog;
 use super::{
-    Server, StartError,
+    Host, Server, StartError,
     listen::{socket::Socket, sockets::Sockets},
 };
 use crate::config::{OperationsConfig, ServerConfig};
 
-/// Like [`Server::start_on_with`], with the backlogs of the client port and the peer port in place of sockets.
+/// Like [`Server::start_on`], with the backlogs of the client port and the peer port in place of sockets.
 ///
 /// # Errors
 /// See [`Server::start`].
@@ -21,15 +19,14 @@ pub fn start(
     config: &ServerConfig,
     operations: &OperationsConfig,
     [client, peer]: [Backlog; 2],
-    connector: Arc<dyn Connector>,
-    vfs: Arc<dyn Vfs>,
+    host: Host,
 ) -> Result<Server, StartError> {
     let sockets = Sockets {
         client: vec![Socket::simulated("clients", client, config.listen_client)],
         peer: vec![Socket::simulated("peers", peer, config.listen_peer)],
         probes: Vec::new(),
     };
-    super::start::start(config, sockets, connector, vfs, operations, None, None)
+    super::start::start(config, operations, sockets, host, None, None)
 }
 
 /// Returns the components of a node, so that a test can check their accounts.

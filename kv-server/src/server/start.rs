@@ -17,7 +17,7 @@ use std::{
 use arc_swap::ArcSwap;
 use futures::future::maybe_done;
 use kv_config::server::FrameLimits;
-use kv_net::{Connector, InProcessConnector, Port};
+use kv_net::{InProcessConnector, Port};
 use kv_node::{
     cluster::tls::{
         NodeTls,
@@ -32,8 +32,9 @@ use kv_replica::{
 };
 use kv_runtime::Runtime;
 use kv_service::Service;
+use kv_state::level::Level;
 use kv_telemetry::advice::AWAITS_AUTH;
-use lsm_store::vfs::{RealVfs, Vfs, create_dir_durable};
+use lsm_store::vfs::{RealVfs, create_dir_durable};
 use tokio::{
     sync::{Semaphore, SetOnce},
     time::{sleep, timeout},
@@ -42,7 +43,7 @@ use tokio::{
 use crate::{
     config::{LiveOperations, OperationsConfig, ServerConfig},
     server::{
-        Server, StartError,
+        Host, Server, StartError,
         http::HttpService,
         listen::{
             accept::Acceptor,
@@ -68,10 +69,9 @@ const CATCH_UP_WAIT: Duration = Duration::from_secs(5);
 /// an id first looks for an existing cluster: other callers start their nodes one by one, and expect each to return.
 pub(crate) fn start(
     config: &ServerConfig,
-    sockets: Sockets,
-    connector: Arc<dyn Connector>,
-    vfs: Arc<dyn Vfs>,
     operations: &OperationsConfig,
+    sockets: Sockets,
+    Host { connector, vfs, is_next_release }: Host,
     supervised: Option<Arc<Progress>>,
     etcd: Option<Arc<dyn EtcdSource>>,
 ) -> Result<Server, StartError> {
@@ -113,6 +113,7 @@ pub(crate) fn start(
         client_addr,
         peer_addr,
         listeners,
+        newest_level: if is_next_release { Level::NEWEST.next() } else { Level::NEWEST },
     };
     let mut acceptors = lobby.accept_clients(sockets.client, sockets.probes, runtime.handle())?;
     let resolved = resolve_ids(config, &env, &runtime, &sockets.peer, etcd).and_then(|config| {

@@ -43,8 +43,8 @@ fn txn(operations: impl IntoIterator<Item = Operation>) -> TxnRequest {
 }
 
 #[test]
-fn oversized_requests_have_no_effect_at_level_3() {
-    Setup::nodes(3).operate(|it| it.first_level = 3).run(async |cluster| {
+fn oversized_requests_have_no_effect() {
+    Setup::nodes(3).run(async |cluster| {
         let kv = cluster.client();
         fill(&kv, 17).await;
         let (etcd, revision) = (follower(cluster).await, kv.revision().await.unwrap());

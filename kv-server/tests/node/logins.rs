@@ -1,4 +1,4 @@
-//! Logins while a cluster changes its feature level or its members.
+//! Logins while a cluster changes its signing key or its members.
 
 use etcd_wire::messages::Nothing;
 use kv_client::{Credentials, ErrorKind, Result, Secret};
@@ -7,71 +7,58 @@ use kv_testbed::{client_addr, peer_addr, until};
 
 use crate::secured::Secured;
 
-fn before_the_upgrade(nodes: u64, test: impl AsyncFnOnce(Secured<'_>)) {
-    Secured::run_with(nodes, |it| (it.first_level, it.audit_writes) = (3, false), test);
-}
-
 async fn fails_with<T>(call: impl IntoFuture<Output = Result<T>>, kind: ErrorKind) -> bool {
     call.await.is_err_and(|error| error.kind() == kind)
 }
 
 #[test]
-fn finishing_the_upgrade_rotates_the_signing_key() {
-    before_the_upgrade(3, async |secured| {
-        let cluster = secured.cluster;
-        // Its hash must not reach the audit log.
-        secured
-            .client("alice")
-            .access()
-            .add_user("bo", Secret::Password("secret".into()))
-            .await
-            .unwrap();
-        cluster.converged().await;
-        let log_in = async || authenticate(&cluster.etcd(1).await, "alice", "alice").await.unwrap();
-        let (old, by_password) = (log_in().await, secured.client("ci"));
-        by_password.put("app/1", "before").await.unwrap();
-        let by_token = cluster.client_builder(&[1]).credentials(Credentials::token(&old));
-        let (by_token, leader) = (by_token.connect().await.unwrap(), cluster.leader().await);
+fn new_signing_key_ends_tokens_and_stays_out_of_the_audit_log() {
+    Secured::run_with(
+        3,
+        |it| it.audit_writes = false,
+        async |secured| {
+            let cluster = secured.cluster;
+            // Its hash must not reach the audit log.
+            secured
+                .client("alice")
+                .access()
+                .add_user("bo", Secret::Password("secret".into()))
+                .await
+                .unwrap();
+            cluster.converged().await;
+            let log_in =
+                async || authenticate(&cluster.etcd(1).await, "alice", "alice").await.unwrap();
+            let (old, by_password) = (log_in().await, secured.client("ci"));
+            by_password.put("app/1", "before").await.unwrap();
+            let by_token = cluster.client_builder(&[1]).credentials(Credentials::token(&old));
+            let (by_token, leader) = (by_token.connect().await.unwrap(), cluster.leader().await);
 
-        assert_eq!(by_token.cluster().raise_level(4).await.unwrap(), 4);
-        until("it is logged out", async || {
-            fails_with(by_token.get("app/1"), ErrorKind::Denied).await
-        })
-        .await;
-        cluster.kill(leader);
-        cluster.restart(leader).await;
-        by_password.put("app/1", "after").await.unwrap();
-
-        for id in cluster.ids() {
-            let list_users = async |token: &str| {
-                let channel = cluster.etcd(id).await.with_token(token).unwrap();
-                outcome(&channel, "Auth/UserList", &Nothing {}).await
-            };
-            assert_eq!(list_users(&log_in().await).await, "");
-            assert_eq!(list_users(&old).await, INVALID_TOKEN);
-            // The killed node may have lost its last lines.
-            let is_recorded = || id == leader || cluster.audit_log(id).contains("rotate_token_key");
-            until("the audit record", async || is_recorded()).await;
-            let audit = cluster.audit_log(id);
-            let has_bytes = audit.replace(r#""ranges":["#, "").contains('[');
-            assert!(!has_bytes && !audit.contains('$'), "bytes or a hash: {audit}");
-        }
-    });
-}
-
-#[test]
-fn full_store_still_rotates_the_signing_key() {
-    before_the_upgrade(1, async |secured| {
-        let cluster = secured.cluster;
-        cluster.stop(1).await;
-        cluster.operate(|it| it.quota_bytes = 1);
-        cluster.restart(1).await;
-        let alice = secured.client("alice");
-        until("it is full", async || fails_with(alice.put("a", ""), ErrorKind::NoSpace).await)
+            secured.client("alice").access().rotate_token_key().await.unwrap();
+            until("it is logged out", async || {
+                fails_with(by_token.get("app/1"), ErrorKind::Denied).await
+            })
             .await;
-        alice.cluster().raise_level(4).await.unwrap();
-        authenticate(&cluster.etcd(1).await, "alice", "alice").await.unwrap();
-    });
+            cluster.kill(leader);
+            cluster.restart(leader).await;
+            by_password.put("app/1", "after").await.unwrap();
+
+            for id in cluster.ids() {
+                let list_users = async |token: &str| {
+                    let channel = cluster.etcd(id).await.with_token(token).unwrap();
+                    outcome(&channel, "Auth/UserList", &Nothing {}).await
+                };
+                assert_eq!(list_users(&log_in().await).await, "");
+                assert_eq!(list_users(&old).await, INVALID_TOKEN);
+                // The killed node may have lost its last lines.
+                let is_recorded =
+                    || id == leader || cluster.audit_log(id).contains("rotate_token_key");
+                until("the audit record", async || is_recorded()).await;
+                let audit = cluster.audit_log(id);
+                let has_bytes = audit.replace(r#""ranges":["#, "").contains('[');
+                assert!(!has_bytes && !audit.contains('$'), "bytes or a hash: {audit}");
+            }
+        },
+    );
 }
 
 #[test]

@@ -3,13 +3,11 @@
 use std::{
     collections::BTreeMap,
     net::{SocketAddr, TcpListener},
-    sync::Arc,
 };
 
 use kv_client::Client;
 use kv_server::{Listeners, Server, config::ServerConfig, testing::run_on};
 use kv_testbed::TIMEOUT;
-use lsm_store::vfs::RealVfs;
 use raft_core::NodeInfo;
 use raft_rpc::{Connector as _, TcpConnector};
 use tempfile::TempDir;
@@ -57,8 +55,8 @@ fn in_process_client_serves_requests() {
     let dir = TempDir::new().unwrap();
     let config = config(&dir, any());
     let sockets = Listeners::bind(&config).unwrap();
-    let node =
-        Server::start_on(&config, sockets, Arc::new(TcpConnector), Arc::new(RealVfs)).unwrap();
+    let node = Server::start_on(&config, &Default::default(), sockets, kv_server::Host::default())
+        .unwrap();
     Runtime::new().unwrap().block_on(async {
         let builder = Client::builder()
             .endpoints([node.client_addr().to_string()])

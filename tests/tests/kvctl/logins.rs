@@ -3,15 +3,12 @@
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::Stdio;
-use std::sync::Arc;
 use std::time::Duration;
 
-use kv_client::TcpConnector;
 use kv_server::{
-    Listeners, Node,
-    testing::{TestResult, run_at_level, run_on},
+    Host, Listeners, Node,
+    testing::{TestResult, run_on},
 };
-use kv_state::level::Level;
 use tempfile::TempDir;
 use tokio::process::Command;
 
@@ -122,15 +119,14 @@ async fn admin_socket_gets_the_full_status_of_all_nodes() -> TestResult {
     for (id, listeners) in listeners {
         let mut builder = Node::builder(id, dir.path().join(id.to_string()))?.operate(|config| {
             config.admin_socket = Some(socket(id));
-            config.first_level = Level::NEWEST.get();
         });
         for (id, peer, client) in &members {
             builder = builder.member(*id, peer, client)?;
         }
-        nodes.push(builder.start_with(Some(listeners), Arc::new(TcpConnector)).await?);
+        nodes.push(builder.start_with(Some(listeners), Host::default()).await?);
     }
     let shell = Shell::new(&[format!("unix:{}", socket(1).display())]);
-    shell.run("kvctl status --wait 30s; kvctl upgrade finish --yes", 0).await;
+    shell.run("kvctl status --wait 30s", 0).await;
     shell.enable_auth().await;
     for node in &nodes {
         // After a linearizable read, this node has enabled authentication too.
@@ -190,8 +186,8 @@ fn cluster_wide_permissions_take_no_keys() {
 }
 
 #[test]
-fn deny_and_revoke_fail_without_a_match_at_level_3() {
-    run_at_level(1, 3, async |cluster| {
+fn deny_and_revoke_fail_without_a_match() {
+    run_on(1, async |cluster| {
         let shell = Shell::new(&cluster.endpoints());
         let setup =
             "kvctl role add app; kvctl role allow app read config/; kvctl user grant anonymous app";

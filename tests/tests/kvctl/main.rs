@@ -97,9 +97,7 @@ async fn replay(name: &str, text: &str, programs: &Programs) -> String {
         // These start their own clusters.
         "examples" | "tour" => None,
         "habits" | "intent" => Some(TestCluster::start(1).await.unwrap()),
-        "access" | "leases" | "status" | "upgrade" => {
-            Some(TestCluster::start_at_level(4, 1).await.unwrap())
-        }
+        "status" | "upgrade" => Some(TestCluster::start_before_upgrade(4).await.unwrap()),
         _ => Some(TestCluster::start(4).await.unwrap()),
     };
     let addresses = match &cluster {

@@ -100,12 +100,11 @@ async fn compaction_needs_confirmation() {
 #[tokio::test(flavor = "multi_thread")]
 async fn upgrade_finish_needs_confirmation() {
     let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
-    let cluster = TestCluster::start_at_level(1, 1).await.unwrap();
+    let cluster = TestCluster::start_before_upgrade(1).await.unwrap();
     let kv = cluster.client();
-    for (answer, code, level) in [("\n", 1, 1), ("y\n", 0, 7)] {
+    for (answer, code, level) in [("\n", 1, 7), ("y\n", 0, 8)] {
         let (stderr, ended) = run_with_answer(&cluster, &["upgrade", "finish"], answer).await;
-        let question =
-            "raise the cluster to level 7? Then releases before 0.7.0 can no longer be used.";
+        let question = "raise the cluster to level 8? Then releases that do not support level 8 can no longer be used.";
         assert!(stderr.starts_with(&format!("{question} [y/N] ")), "{stderr}");
         assert_eq!(ended, Some(code), "{answer:?}: {stderr}");
         assert_eq!(kv.cluster().status().await.unwrap().level, level, "{answer:?}");

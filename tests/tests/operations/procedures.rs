@@ -36,7 +36,7 @@ pub(crate) fn set_up(world: &mut World<'_>) -> Outcome {
     let root = Client::builder().endpoints([world[first].admin_socket()]);
     let root = root.timeout(Duration::from_secs(60)).connect_lazily().unwrap();
     let result = block_on(async {
-        // A new cluster raises its feature level by itself, but users need that at once.
+        // Release 0.7.0 raises the level of a new cluster by itself, but users need that at once.
         root.cluster().finish_upgrade().await.map_err(|error| error.to_string())?;
         security::add_users(&root).await.map_err(|error| error.to_string())?;
         let keys = (0..FOLDERS).flat_map(|folder| (0..40).map(move |it| initial_key(folder, it)));
@@ -121,7 +121,7 @@ pub(crate) fn force_new_cluster(world: &mut World<'_>, survivor: Host) -> Outcom
     world.load.ledger.lock().forgive_after(survived);
     world.backup_follows = false;
     world.samples.iter_mut().for_each(|it| it.may_be_lost |= it.revision > survived);
-    // As below feature level 6, or after a second recovery.
+    // As after a second recovery.
     world.model.backup_may_have_gaps = true;
     for host in Host::all().filter(|host| *host != survivor) {
         world.wipe(host);

@@ -71,7 +71,6 @@ pub(crate) async fn with_users(cluster: &Cluster) {
 async fn enabling_authentication_fails_no_write() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     cluster.wait_for_agreement().await;
-    cluster.client().await.cluster().finish_upgrade().await.unwrap();
     with_users(&cluster).await;
     // Credentials are accepted before authentication is enabled.
     let (ci, alice) =
@@ -131,7 +130,6 @@ async fn admin_socket_is_never_locked_out() {
     let socket = cluster.directory(node(1)).join("admin.sock");
     assert_eq!(fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o600);
 
-    administer(&cluster, &["upgrade", "finish", "--yes"]);
     with_users(&cluster).await;
     administer(&cluster, &["auth", "enable"]);
     let last = words(&on_socket(&cluster, &["user", "remove", "alice"]));
@@ -192,7 +190,6 @@ async fn certificates_passwords_and_cookies_authenticate() {
     let ca = certs.join("ca.pem");
     restart_all(&mut cluster, &certs, &[]).await;
     cluster.wait_for_agreement().await;
-    administer(&cluster, &["upgrade", "finish", "--yes"]);
     with_users(&cluster).await;
     administer(&cluster, &["auth", "enable"]);
 

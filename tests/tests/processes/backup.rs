@@ -14,7 +14,7 @@ use tests::{
 };
 
 use crate::{
-    access::{administer, client_as, with_users},
+    access::{client_as, with_users},
     secrets::authenticate,
     tls::{certificates, restart_all, words},
 };
@@ -95,10 +95,7 @@ async fn retried_restore_keeps_users_but_not_tokens() {
     assert_eq!(mode & 0o777, 0o600);
 
     let restore = "kvctl snapshot restore all.zst";
-    wipe(&mut cluster, &["--first-level", "3", "--limits-transaction", "8KiB"]).await;
-    assert_contains(&shell(&cluster, restore, 4), "kvctl upgrade finish");
-    assert_eq!(cluster.client().await.revision().await.unwrap(), 1);
-    administer(&cluster, &["upgrade", "finish", "--yes"]);
+    wipe(&mut cluster, &["--limits-transaction", "8KiB"]).await;
     assert_contains(&shell(&cluster, restore, 4), "the restore is incomplete");
     shell(&cluster, &format!("admin get {RESTORE_MARKER}"), 0);
     shell(&cluster, "admin snapshot save half.zst", 4);
@@ -121,7 +118,6 @@ async fn retried_restore_keeps_users_but_not_tokens() {
 async fn restore_accepts_the_longest_lease_and_the_largest_value_of_etcds_clients() {
     const TTL: i64 = 9_000_000_000;
     let mut cluster = Cluster::started(programs!(), 1).await;
-    shell(&cluster, "admin upgrade finish", 0);
     let etcd = Channel::connect(&cluster.endpoint(node(1))).await.unwrap();
     let grant = LeaseGrantRequest { ttl: TTL, id: 0 };
     let granted = etcd.ask::<LeaseGrantResponse>("etcdserverpb.Lease/LeaseGrant", &grant).await;
@@ -150,7 +146,6 @@ async fn interrupted_restore_leaves_no_key_readable() {
     shell(&cluster, "admin auth disable; admin snapshot save open.zst", 0);
     wipe(&mut cluster, &["--limits-transaction", "8KiB"]).await;
     let restore = "kvctl snapshot restore all.zst";
-    shell(&cluster, "admin upgrade finish", 0);
     assert_contains(&shell(&cluster, restore, 4), "the restore is incomplete");
     let denied = cluster.client().await.get(RESTORE_MARKER).await.unwrap_err();
     assert_eq!(denied.kind(), ErrorKind::Denied);
@@ -270,7 +265,7 @@ async fn documented_rollback_cannot_empty_a_key() {
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_keeps_the_ttl_of_a_key_that_was_overwritten_before_it_ran() {
     let mut cluster = Cluster::started(programs!(), 1).await;
-    let script = "admin upgrade finish; admin backup run dest --once
+    let script = "admin backup run dest --once
         good=$(admin put a good --ttl 24h); admin put a bad; admin backup run dest --once
         admin backup restore dest --to $good --save good.zst";
     shell(&cluster, script, 0);

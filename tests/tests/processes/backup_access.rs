@@ -38,7 +38,6 @@ async fn the_role_backup_reads_everything_and_changes_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_added_role_of_that_name_gains_nothing() {
     let mut cluster = Cluster::new(programs!(), 1).await;
-    cluster.set_extra_arguments(&["--first-level", "5"]);
     cluster.start_all();
     cluster.wait_for_agreement().await;
     shell(
@@ -46,8 +45,8 @@ async fn an_added_role_of_that_name_gains_nothing() {
         "echo x > secret; admin user add ci < secret; admin user add root < secret; admin user grant root root",
         0,
     );
-    shell(&cluster, "admin user grant ci backup", 4);
-    let script = "admin upgrade finish; admin role add backup; admin role allow backup read --all; admin user grant ci backup
+    let script =
+        "admin role add backup; admin role allow backup read --all; admin user grant ci backup
         admin auth enable; kvctl --user ci --password-file secret snapshot save all.zst";
     assert_contains(&shell(&cluster, script, 4), "cannot save users and roles");
 }

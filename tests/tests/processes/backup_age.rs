@@ -10,7 +10,6 @@ async fn backup_age_is_a_metric_and_a_finding() {
     let etcdctl = kv_test_client::require::program("etcdctl", "etcd-client");
     let mut cluster = tests::cluster::Cluster::started(tests::programs!(), 1).await;
     let (kv, ids) = (cluster.client().await, cluster.ids());
-    kv.cluster().finish_upgrade().await.unwrap();
     let endpoint = cluster.endpoint(ids[0]);
     let age = async || {
         let metrics = crate::monitoring::fetch(&endpoint, "/metrics").await.unwrap();

@@ -47,9 +47,8 @@ async fn a_store_that_is_rolled_back_between_rounds_is_noticed() {
 }
 
 /// Recovers a cluster whose backup lacks the revisions 3 and 4, and continues the backup.
-async fn recover_ahead_of_the_backup(level: &str) -> Cluster {
+async fn recover_ahead_of_the_backup() -> Cluster {
     let mut cluster = Cluster::new(programs!(), 1).await;
-    cluster.set_extra_arguments(&["--first-level", level]);
     cluster.start_all();
     cluster.wait_for_agreement().await;
     shell(&cluster, &format!("kvctl put a 1; {ONCE}; kvctl put a precious; kvctl del a"), 0);
@@ -74,18 +73,11 @@ async fn recover_ahead_of_the_backup(level: &str) -> Cluster {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recovery_keeps_the_history_that_a_backup_holds() {
-    let cluster = recover_ahead_of_the_backup("6").await;
+    let cluster = recover_ahead_of_the_backup().await;
     assert_eq!(shell(&cluster, "kvctl get a --backup dest --at 3", 0), "precious\n");
     shell(&cluster, "kvctl backup verify dest", 0);
     let slot = &report(&cluster, "kvctl backup list", 0)["backups"][0];
     assert_eq!((&slot["gaps"], &slot["held_bytes"]), (&0.into(), &0.into()));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_recovery_below_level_6_leaves_a_reported_gap() {
-    let cluster = recover_ahead_of_the_backup("5").await;
-    assert_contains(&shell(&cluster, "kvctl backup verify dest", 6), "gap between revisions 2 and");
-    assert_eq!(report(&cluster, "kvctl backup list", 0)["backups"][0]["gaps"], 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -21,7 +21,6 @@ async fn one_node(arguments: &[&str]) -> (Cluster, Client, Visitor) {
     cluster.start_all();
     cluster.wait_for_agreement().await;
     let (kv, address) = (cluster.client().await, cluster.endpoint(node(1)));
-    kv.cluster().finish_upgrade().await.unwrap();
     (cluster, kv, Visitor::new(Arc::new(TcpConnector), address))
 }
 

@@ -49,7 +49,6 @@ async fn console_beside_other_clients() {
     cluster.start_all();
     cluster.wait_for_agreement().await;
     let (kv, address) = (cluster.client().await, cluster.endpoint(node(1)));
-    kv.cluster().finish_upgrade().await.unwrap();
     let url = format!("http://{address}/");
     browser.open(&url).await;
     // On a busy machine, a toast could go before the test has seen it.

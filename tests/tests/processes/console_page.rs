@@ -39,7 +39,6 @@ async fn browse_edit_and_revert() {
     let leader = cluster.wait_for_agreement().await.node;
     let (kv, url) =
         (cluster.client_of(leader).await, format!("http://{}/", cluster.endpoint(leader)));
-    kv.cluster().finish_upgrade().await.unwrap();
 
     navigates_by_keyboard(&browser, &kv, &url).await;
     edits_without_changing_other_bytes(&browser, &kv, &url).await;

@@ -15,6 +15,7 @@ use tests::{
     cluster::{Cluster, WAIT_LIMIT, node},
     process::{Process, wait_for},
     programs,
+    releases::V0_7_0,
 };
 use tokio::sync::oneshot;
 
@@ -207,7 +208,7 @@ async fn restores_the_second_before_a_mistake_after_losing_everything() {
     let (endpoints, to) = (cluster.endpoints(&cluster.ids()), rfc_3339(cluster, before));
     let restore = format!(
         "export KVCTL_ENDPOINTS={endpoints} KVCTL_TLS_CA=certs/ca.pem
-        kvctl upgrade finish --yes; kvctl backup restore dest --to {to}"
+        kvctl backup restore dest --to {to}"
     );
     assert_contains(&shell(cluster, &restore, 0), &format!("rebuilt revision {revision},"));
     assert_eq!(shell(cluster, &export, 0), expected);
@@ -482,8 +483,7 @@ async fn users_and_leases_are_restored_as_of_the_point_and_a_restore_can_be_reru
     }
     shell(&cluster, "kvctl backup run anonymous", 4);
 
-    let restore =
-        format!("admin upgrade finish; kvctl backup restore dest --to {to} --earlier-users");
+    let restore = format!("kvctl backup restore dest --to {to} --earlier-users");
     wipe(&mut cluster, &["--limits-transaction", "8KiB"]).await;
     let interrupted = shell(&cluster, &restore, 4);
     assert_contains(&interrupted, "the restore is incomplete");
@@ -586,14 +586,19 @@ async fn lock_of_a_scoped_client_is_native_and_never_becomes_permanent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn revisions_without_times_are_never_restored_too_late() {
-    let mut cluster = Cluster::new(programs!(), 1).await;
+#[ignore = "needs earlier releases"]
+async fn revisions_without_times_from_0_7_0_are_never_restored_too_late() {
+    let mut cluster = Cluster::new(V0_7_0.programs(&programs!()), 1).await;
     cluster.set_extra_arguments(&["--first-level", "3"]);
     cluster.start_all();
     cluster.wait_for_agreement().await;
     shell(&cluster, &format!("{ONCE}; kvctl put a 1; {ONCE}; kvctl put a 2"), 0);
     let to = rfc_3339(&cluster, SystemTime::now());
     shell(&cluster, &format!("kvctl put a 3; {ONCE}"), 0);
+    cluster.stop(node(1));
+    cluster.set_programs(&programs!());
+    cluster.set_extra_arguments(&[]);
+    cluster.start_all();
     let said =
         shell(&cluster, &format!("kvctl --yes backup restore dest --to {to} --save at.zst"), 0);
     assert_contains(&said, "have no recorded times");

@@ -58,8 +58,7 @@ impl Pods {
 #[tokio::test]
 #[ignore = "slow"]
 async fn nodes_repair_each_other_and_name_a_value_that_all_have_lost() {
-    let mut it = Pods::start().await;
-    it.client.cluster().raise_level(kv_state::level::Level::NEWEST.get()).await.unwrap();
+    let mut it = Pods::start(tests::programs!(), &[]).await;
     // The second round pushes the start of the log out, so that no node can rebuild its tables from it.
     for seed in [1, 2] {
         it.write(seed).await;

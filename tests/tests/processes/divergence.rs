@@ -67,12 +67,11 @@ impl Contents {
     }
 }
 
-/// Starts a cluster at `level` that holds `value` under the key "balance".
-async fn started(nodes: u16, level: u16, value: &str) -> Cluster {
+/// Starts a cluster that holds `value` under the key "balance".
+async fn started(nodes: u16, value: &str) -> Cluster {
     let mut cluster = Cluster::new(programs!(), nodes).await;
-    cluster.set_extra_arguments(&["--first-level", &level.to_string()]);
     cluster.start_all();
-    await_status(&cluster, &cluster.endpoint(node(1)), |status| status["level"] == level).await;
+    cluster.wait_for_agreement().await;
     cluster.client().await.put("balance", value).await.unwrap();
     cluster
 }
@@ -107,16 +106,14 @@ async fn await_repair(cluster: &Cluster, id: NodeId) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn forked_history_is_repaired() {
-    for level in [3, 4] {
-        let (mut fork, _) = Contents::take(&mut started(1, level, "999").await, node(1)).await;
-        let mut cluster = started(3, level, "100").await;
-        let (own, empty) = Contents::take(&mut cluster, node(3)).await;
-        // At a position of its own log, so that Raft has no reason to object.
-        (fork.position.index, fork.position.term) = (own.position.index, own.position.term);
-        fork.write_to(empty);
-        cluster.start(node(3));
-        await_repair(&cluster, node(3)).await;
-    }
+    let (mut fork, _) = Contents::take(&mut started(1, "999").await, node(1)).await;
+    let mut cluster = started(3, "100").await;
+    let (own, empty) = Contents::take(&mut cluster, node(3)).await;
+    // At a position of its own log, so that Raft has no reason to object.
+    (fork.position.index, fork.position.term) = (own.position.index, own.position.term);
+    fork.write_to(empty);
+    cluster.start(node(3));
+    await_repair(&cluster, node(3)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -128,7 +125,7 @@ async fn changed_row_is_repaired_even_over_quota() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn divergence_without_majority_is_only_reported() {
-    let mut cluster = started(2, 4, "100").await;
+    let mut cluster = started(2, "100").await;
     garble(&mut cluster, node(2)).await;
     let endpoint = cluster.endpoint(node(1));
     await_status(&cluster, &endpoint, |status| {

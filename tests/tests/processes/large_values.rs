@@ -12,18 +12,21 @@ use etcd_wire::{
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_client::{Client, Connector as _, Credentials, Secret, prefix, tls::TlsConnector};
+use kv_state::level::Level;
 use lsm_store::rng::SplitMix64;
 use raft_core::NodeId;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node, wait_until},
+    process::Programs,
     programs,
+    releases::V0_7_0,
 };
 
 use crate::{monitoring::fetch, tls};
 
 #[rustfmt::skip]
 const SETTINGS: &[&str] = &[
-    "--first-level", "3", "--network-threads", "3", "--quota-size", "64MiB", "--http-open-metrics",
+    "--network-threads", "3", "--quota-size", "64MiB", "--http-open-metrics",
     "--storage-memtable", "256KiB", "--storage-flush-idle", "1s",
     "--storage-log-segment", "1MiB", "--storage-log-trailing", "64KiB", "--storage-log-lag", "64KiB",
 ];
@@ -42,11 +45,13 @@ pub(crate) struct Pods {
 }
 
 impl Pods {
-    pub(crate) async fn start() -> Self {
-        let mut cluster = Cluster::new(programs!(), 3).await;
-        cluster.set_extra_arguments(SETTINGS);
+    pub(crate) async fn start(programs: Programs, first_arguments: &[&str]) -> Self {
+        let mut cluster = Cluster::new(programs, 3).await;
+        cluster.set_extra_arguments(&[SETTINGS, first_arguments].concat());
         cluster.start_all();
         cluster.wait_for_agreement().await;
+        // Release 0.7.0 holds this until it has raised its level.
+        cluster.wait_for_success(node(1), "user list");
         let ca = tls::enable_at_once(&mut cluster, SETTINGS).await;
         let builder = || tls::client_builder(&cluster, &ca);
         let (anonymous, admin) = (builder().connect().await.unwrap(), builder());
@@ -144,17 +149,28 @@ impl Pods {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow"]
-async fn blob_files_survive_conversion_snapshots_and_compaction() {
+#[ignore = "needs earlier releases"]
+async fn blob_files_survive_conversion_from_0_7_0_snapshots_and_compaction() {
     const LIVE_BYTES: u64 = KEYS * VALUE_BYTES;
-    let mut pods = Pods::start().await;
+    let mut pods = Pods::start(V0_7_0.programs(&programs!()), &["--first-level", "3"]).await;
     pods.write(1).await;
     pods.wait_for_metric("kv_store_table_bytes", |bytes| bytes >= LIVE_BYTES).await;
     pods.wait_for_metric("kv_store_blob_files", |files| files == 0).await;
 
-    let finish =
-        async || pods.client.cluster().finish_upgrade().await.map_err(|error| error.to_string());
-    assert_eq!(wait_until(WAIT_LIMIT, finish).await, Ok(kv_state::level::Level::NEWEST.get()));
+    // One follower of this release is enough for the leader to raise the level.
+    let leader = pods.cluster.wait_for_leader_above(0, &pods.cluster.ids()).await.node;
+    let mut ids = pods.cluster.ids();
+    ids.sort_by_key(|id| *id == leader);
+    pods.cluster.set_programs(&programs!());
+    for id in ids {
+        pods.cluster.stop(id);
+        pods.cluster.start(id);
+        let is_raised = async || {
+            let level = pods.client.cluster().report().await.level;
+            (level == Level::BASELINE.get()).then_some(()).ok_or(format!("the level is {level}"))
+        };
+        wait_until(WAIT_LIMIT, is_raised).await.unwrap();
+    }
     // It dies before or during its conversion.
     pods.cluster.kill(node(3));
     pods.cluster.start(node(3));

@@ -298,32 +298,3 @@ async fn limits_are_restored_after_the_keys_and_counted_once() {
     cluster.wait_for_agreement().await;
     assert_contains(&shell(&cluster, "admin limit list", 0), "prefix\ta/\tkeys\t2\t5");
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn limits_wait_for_the_upgrade() {
-    let mut cluster = Cluster::new(programs!(), 1).await;
-    cluster.set_extra_arguments(&["--first-level", "5"]);
-    cluster.start_all();
-    cluster.wait_for_agreement().await;
-    assert_contains(&shell(&cluster, "admin limit set --prefix a/ --keys 1", 4), "upgrade finish");
-    shell(
-        &cluster,
-        "admin limit list; admin clients; admin events; admin upgrade finish; admin limit set --prefix a/ --keys 1",
-        0,
-    );
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn young_cluster_at_an_earlier_level_asks_for_the_upgrade() {
-    let mut cluster = Cluster::new(programs!(), 1).await;
-    cluster.set_extra_arguments(&["--first-level", "5"]);
-    cluster.start_all();
-    cluster.client().await.put("key", "value").await.unwrap();
-    cluster.stop(node(1));
-    cluster.set_extra_arguments(&[]);
-    cluster.start_all();
-    cluster.wait_for_agreement().await;
-    let set = "$KVCTL limit set --prefix a --keys 1";
-    assert_contains(&shell(&cluster, &format!("! {set}"), 0), "kvctl upgrade finish");
-    shell(&cluster, &format!("$KVCTL --yes upgrade finish && {set}"), 0);
-}

@@ -49,7 +49,6 @@ async fn upgrade(release: Release) {
     for id in [N1, N2] {
         cluster.start(id);
     }
-    cluster.wait_for_success(N3, "upgrade finish --yes");
     cluster.wait_for_value(N3, "k", "newer");
     cluster.wait_for_equal_states().await;
 

@@ -8,7 +8,7 @@ use tests::{
 };
 
 use crate::{
-    backup::{assert_contains, shell, wipe},
+    backup::{assert_contains, shell},
     cut_over::{import, wait_for_line},
     from_etcd::start,
     secrets::authenticate,
@@ -84,18 +84,4 @@ async fn cluster_is_closed_until_the_cut_over() {
     assert!(!waiting.log().contains("no watchdog"), "{}", waiting.log());
     assert_protected(&cluster);
     shell(&cluster, &format!("{ETCDCTL} {endpoint} get a"), 0);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd and etcdctl"]
-async fn import_that_cannot_protect_writes_nothing() {
-    let (mut cluster, _etcd, _old, options) = setup().await;
-    wipe(&mut cluster, &["--first-level", "6"]).await;
-    let before = shell(&cluster, "admin user list; admin role list", 0);
-    assert_contains(
-        &shell(&cluster, &format!("kvctl import {options}"), 4),
-        "below feature level 7",
-    );
-    assert_eq!(shell(&cluster, "admin user list; admin role list", 0), before);
-    shell(&cluster, &format!("kvctl import {options} --skip-users; kvctl get a"), 0);
 }

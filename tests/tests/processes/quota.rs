@@ -3,7 +3,7 @@
 use kv_client::{ErrorKind, prefix};
 use kv_test_client::value;
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, node, wait_until},
+    cluster::{Cluster, node},
     programs,
 };
 use xxhash_rust::xxh3::xxh3_128_with_seed;
@@ -50,25 +50,6 @@ async fn the_names_of_deleted_keys_do_not_keep_an_empty_store_full() {
     }
     let refused = kv.put("a", "2").await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::NoSpace, "the quota still applies");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn upgrade_to_blob_files_warns_only_near_the_quota() {
-    let mut cluster = Cluster::new(programs!(), 1).await;
-    cluster.set_extra_arguments(&["--quota-size", "1MiB", "--first-level", "3"]);
-    cluster.start_all();
-    cluster.wait_for_agreement().await;
-    let kv = cluster.client().await;
-    let warns = || shell(&cluster, "kvctl upgrade", 0).contains("more than 80 % of `quota.size`");
-    for number in 0..7 {
-        assert!(!warns(), "with {number} eighths of the quota");
-        kv.put(format!("k/{number}"), value(VALUE)).await.unwrap();
-    }
-    wait_until(WAIT_LIMIT, async || warns().then_some(()).ok_or("no warning".to_owned()))
-        .await
-        .unwrap();
-    shell(&cluster, "kvctl upgrade finish --yes", 0);
-    assert!(!warns());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -73,27 +73,27 @@ async fn directory_and_snapshot_of_0_1_0_open_completely() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn directory_of_0_3_0_opens_before_and_after_upgrade() {
+async fn directory_of_0_3_0_opens_and_is_raised() {
     replay_transcript("0.3.0").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn directory_of_0_4_0_opens_before_and_after_upgrade() {
+async fn directory_of_0_4_0_opens_and_is_raised() {
     replay_transcript("0.4.0").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn directory_of_0_5_0_opens_before_and_after_upgrade() {
+async fn directory_of_0_5_0_opens_and_is_raised() {
     replay_transcript("0.5.0").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn directory_of_0_6_0_opens_before_and_after_upgrade() {
+async fn directory_of_0_6_0_opens_and_is_raised() {
     replay_transcript("0.6.0").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn directory_of_0_7_0_opens_before_and_after_upgrade() {
+async fn directory_of_0_7_0_opens_and_is_raised() {
     replay_transcript("0.7.0").await;
 }
 
@@ -115,26 +115,21 @@ async fn leases_that_writes_created_on_0_7_0_end_with_their_last_key() {
 /// Repeats the commands that a release ran on its data directory, and logs in as one of its users.
 async fn replay_transcript(release: &str) {
     let transcript = fs::read_to_string(data(release).join("transcript.txt")).unwrap();
-    for finish_upgrade in [false, true] {
-        let scratch = TempDir::new().unwrap();
-        let node = start_on(&format!("{release}/node.tar.zst"), scratch.path()).await;
-        let socket = format!("unix:{}/node/admin.sock", scratch.path().display());
-        if finish_upgrade {
-            kvctl(&socket, &["upgrade", "finish", "--yes"]);
-        }
-        let mut replayed = String::new();
-        for command in transcript.lines().filter_map(|line| line.strip_prefix("$ kvctl ")) {
-            let output = kvctl(&socket, &command.split(' ').collect::<Vec<_>>());
-            replayed.extend(["$ kvctl ", command, "\n", &output]);
-        }
-        assert_eq!(replayed, transcript, "upgrade finished: {finish_upgrade}");
-
-        let ci = Client::builder().endpoints([&node.endpoint]).timeout(WAIT_LIMIT);
-        let ci =
-            ci.credentials(Credentials::password("ci", "ci-password")).connect().await.unwrap();
-        ci.put("build/new", "1").await.unwrap();
-        assert_eq!(ci.get("config/mode").await.unwrap_err().kind(), ErrorKind::Denied);
+    let scratch = TempDir::new().unwrap();
+    let node = start_on(&format!("{release}/node.tar.zst"), scratch.path()).await;
+    let socket = format!("unix:{}/node/admin.sock", scratch.path().display());
+    let mut replayed = String::new();
+    for command in transcript.lines().filter_map(|line| line.strip_prefix("$ kvctl ")) {
+        let output = kvctl(&socket, &command.split(' ').collect::<Vec<_>>());
+        replayed.extend(["$ kvctl ", command, "\n", &output]);
     }
+    assert_eq!(replayed, transcript);
+    assert!(kvctl(&socket, &["upgrade"]).starts_with("level 7\t"));
+
+    let ci = Client::builder().endpoints([&node.endpoint]).timeout(WAIT_LIMIT);
+    let ci = ci.credentials(Credentials::password("ci", "ci-password")).connect().await.unwrap();
+    ci.put("build/new", "1").await.unwrap();
+    assert_eq!(ci.get("config/mode").await.unwrap_err().kind(), ErrorKind::Denied);
 }
 
 #[tokio::test(flavor = "multi_thread")]

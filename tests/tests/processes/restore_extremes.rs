@@ -106,7 +106,7 @@ async fn extremes_survive_snapshots_backups_and_the_way_back_to_etcd() {
         let mut cluster = Cluster::in_mode(programs!(), Mode::Named, 1, 1).await;
         start(&mut cluster);
         // The writes reach this backup as changes, and not in a snapshot.
-        shell(&cluster, "admin upgrade finish; admin backup run dest --once", 0);
+        shell(&cluster, "admin backup run dest --once", 0);
         let (kv, etcd) = (cluster.client().await, Channel::connect(&cluster.endpoint(N1)).await);
         let accepted = write_extremes(&mut rng, &kv, &etcd.unwrap()).await;
         assert!((20..30).contains(&accepted), "seed {seed}: {accepted} writes were accepted");

@@ -44,10 +44,9 @@ pub(crate) async fn set_hash(
     channel.ask("etcdserverpb.Auth/UserChangePassword", &request).await
 }
 
-/// Starts a cluster at level 3 with authentication.
-async fn before_the_upgrade() -> Cluster {
+/// Starts a cluster with authentication.
+async fn protected() -> Cluster {
     let mut cluster = Cluster::new(programs!(), 1).await;
-    cluster.set_extra_arguments(&["--first-level", "3"]);
     cluster.start_all();
     cluster.wait_for_agreement().await;
     with_users(&cluster).await;
@@ -57,16 +56,12 @@ async fn before_the_upgrade() -> Cluster {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn password_set_by_hash_is_never_empty() {
-    let cluster = before_the_upgrade().await;
+    let cluster = protected().await;
     let endpoint = cluster.endpoint(node(1));
     let as_root = async || {
         with_token(&endpoint, &authenticate(&endpoint, "alice", "alice's").await.unwrap()).await
     };
     let logs_in = async |name, password| authenticate(&endpoint, name, password).await.is_ok();
-    let refused = set_hash(&as_root().await, "ci", HASH).await.unwrap_err();
-    assert!(refused.message.contains("kvctl upgrade finish"), "{refused}");
-
-    administer(&cluster, &["upgrade", "finish", "--yes"]);
     let root = as_root().await;
     for bad in ["not base64", "bm90IGJjcnlwdA==", &HASH[..76], COSTLY_HASH] {
         let refused = set_hash(&root, "ci", bad).await.unwrap_err();

@@ -38,8 +38,6 @@ impl Secured {
         let leader = cluster.wait_for_agreement().await.node;
         let entry = cluster.others(leader).first().copied().unwrap_or(leader);
 
-        let kv = cluster.client().await;
-        kv.cluster().finish_upgrade().await.unwrap();
         cluster.wait_for_equal_states().await;
 
         let connector = Arc::new(TlsConnector::new(&certs.join("ca.pem"), None).unwrap());

@@ -241,7 +241,6 @@ async fn hangup_does_not_stop_a_node_outside_a_service() {
 async fn node_that_cannot_accept_connections_raises_an_alarm() {
     let cluster = Cluster::started(programs!(), 1).await;
     // A node stops if it cannot create the files for its feature level.
-    cluster.wait_for_success(node(1), "upgrade finish --yes");
     cluster.wait_for_success(node(1), "defrag");
     cluster.wait_for_success(node(1), "put k v");
     let pid = Pid::from_raw(cluster.process(node(1)).id().cast_signed());

@@ -140,7 +140,6 @@ async fn enabling_tls_fails_no_write() {
 async fn tls_require_and_optional_apply_to_all_nodes() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     let endpoints = cluster.endpoints(&cluster.ids());
-    cluster.client().await.cluster().finish_upgrade().await.unwrap();
     let refused = words(&cluster.kvctl(&cluster.ids(), &["tls", "require", "--yes"]));
     assert!(refused.contains("node 1 has no certificate"), "{refused}");
     let certs = certificates(&cluster);

@@ -17,7 +17,7 @@ use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use kv_client::{Client, tools::import_once};
 use kv_replica::SEED_VERSION;
 use kv_service::{BackgroundJob, Op, Service};
-use kv_state::{FIRST_REVISION, identity::IDENTITY_FILE, level::Level};
+use kv_state::{FIRST_REVISION, identity::IDENTITY_FILE};
 use kv_types::{BackupChange, ImportStage, IncarnationOrigin, Inspection, Request, WriteRequest};
 use raft_core::{LogIndex, Membership, NodeId};
 use tokio::{
@@ -34,7 +34,6 @@ use super::{
 const LOG_TARGET: &str = "kv_server::cli::etcd::restore::importer";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -61,10 +60,6 @@ pub(super) async fn admit_once_replicated(service: &Service, dir: PathBuf) {
         sleep(POLL_INTERVAL).await;
     }
     view.client_gate().open();
-    // Release 0.4.0 refuses a directory with the note, and can return until this level.
-    while view.applied().level < Level::FIVE {
-        sleep(LEVEL_POLL_INTERVAL).await;
-    }
     // Without the note, etcd would start empty on this directory.
     let fenced = spawn_blocking(move || match Stamp::of(&dir)? {
         Some(_) => Ok(()),
@@ -240,7 +235,7 @@ impl Importer {
             let access = backend.access.backup.clone();
             return Ok(import_once(&self.kv, Arc::new(backend), access).await?);
         }
-        if self.kv.backups().await?.is_none_or(|it| it.incarnation.is_none()) {
+        if self.kv.backups().await?.incarnation.is_none() {
             let incarnation = self.kv.new_incarnation(IncarnationOrigin::Import, 0).await;
             self.kv.change_backups(BackupChange::Begin { incarnation, revision: 0 }).await?;
         }

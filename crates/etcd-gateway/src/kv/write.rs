@@ -45,7 +45,7 @@ pub(crate) fn update(request: &PutRequest) -> Update {
     }
 }
 
-/// Converts a put to the native operation with the lowest feature level that can express it.
+/// Converts a put to the simplest native operation that can express it.
 pub(crate) fn put_operation(request: &PutRequest, condition: Condition) -> WriteOperation {
     if request.lease != 0 || request.ignore_value {
         return WriteOperation::Update(Growing(Update { condition, ..update(request) }));

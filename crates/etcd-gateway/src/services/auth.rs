@@ -13,10 +13,7 @@ use etcd_wire::{
         UserRequest, UserResponse, UserRevokeRequest, UsersResponse,
     },
 };
-use kv_state::{
-    access::{Need, Rules},
-    level::Level,
-};
+use kv_state::access::{Need, Rules};
 use kv_types::{
     AccessChange, AccessReport, AdminRequest, BACKUP, Fault, KeyRange, LOCKED_HASH, Login,
     LoginRefusal, OPERATOR, Permission, READER, ROOT, Request, RoleReport, Secret, UserReport,
@@ -117,14 +114,9 @@ fn secret(password: &str, hashed: &str) -> GrpcResult<Secret> {
 }
 
 impl Caller {
-    async fn is_level_four(&self) -> bool {
-        self.service().settled_level(self.timeout / 2).await >= Level::FOUR
-    }
-
     /// Returns the users and roles that this node knows.
-    async fn local_directory(&self) -> Directory {
-        let has_etcd_rules =
-            self.service().rules(&self.ctx) == Rules::Etcd && self.is_level_four().await;
+    fn local_directory(&self) -> Directory {
+        let has_etcd_rules = self.service().rules(&self.ctx) == Rules::Etcd;
         let (revision, access) = self.view().access();
         Directory { report: access.report(), revision, has_etcd_rules }
     }
@@ -133,7 +125,7 @@ impl Caller {
     async fn directory(&self) -> GrpcResult<Directory> {
         // This authorizes, records and waits for the state, but its response has no revision.
         self.call(Request::Admin(AdminRequest::Access)).await?;
-        Ok(self.local_directory().await)
+        Ok(self.local_directory())
     }
 
     /// Returns the users and roles to an administrator, or to a user for whom `is_own` holds.
@@ -151,7 +143,7 @@ impl Caller {
     async fn lookup(&self, need: Need<'_>) -> GrpcResult<Directory> {
         self.refresh().await?;
         self.authorize(need)?;
-        Ok(self.local_directory().await)
+        Ok(self.local_directory())
     }
 
     /// Makes the changes that `plan` derives from the current users and roles, or returns its error.
@@ -378,7 +370,6 @@ impl Caller {
         &self,
         request: RoleGrantRequest,
     ) -> GrpcResult<HeaderResponse> {
-        let is_atomic = self.is_level_four().await;
         self.change_access(Need::Admin, |directory| {
             let not_given = || errors::bad_input("permission not given");
             let perm = request.perm.as_ref().ok_or_else(not_given)?;
@@ -395,7 +386,7 @@ impl Caller {
             if request.name == ROOT && directory.is_built_in(ROOT) {
                 return Ok(Vec::new());
             }
-            Ok(set_permission(directory.role(&request.name)?, range, wanted, is_atomic))
+            Ok(set_permission(directory.role(&request.name)?, range, wanted))
         })
         .await
     }
@@ -404,7 +395,6 @@ impl Caller {
         &self,
         request: RoleRevokeRequest,
     ) -> GrpcResult<HeaderResponse> {
-        let is_atomic = self.is_level_four().await;
         self.change_access(Need::Admin, |directory| {
             let not_granted = || refused("permission is not granted to the role");
             if request.role == ROOT && directory.is_built_in(ROOT) {
@@ -416,51 +406,24 @@ impl Caller {
             if !both.iter().any(|it| role.permissions.contains(it)) {
                 return Err(not_granted());
             }
-            Ok(set_permission(role, range, (false, false), is_atomic))
+            Ok(set_permission(role, range, (false, false)))
         })
         .await
     }
 }
 
-/// Returns the changes that set what a role may do with a range. Below feature level 4, that is not atomic.
+/// Returns the changes that set what a role may do with a range.
 fn set_permission(
     role: &RoleReport,
     range: KeyRange,
     (read, write): (bool, bool),
-    is_atomic: bool,
 ) -> Vec<AccessChange> {
-    if is_atomic {
-        return vec![AccessChange::SetPermission { role: role.name.clone(), range, read, write }];
-    }
-    let mut both = [(Permission::Read(range.clone()), read), (Permission::Write(range), write)];
-    // Denying first never permits more than the old or the new state does.
-    both.sort_by_key(|(_permission, is_wanted)| *is_wanted);
-    let changed =
-        both.into_iter().filter(|(it, is_wanted)| role.permissions.contains(it) != *is_wanted);
-    let change = |(permission, is_wanted)| match is_wanted {
-        true => AccessChange::Allow { role: role.name.clone(), permission },
-        false => AccessChange::Deny { role: role.name.clone(), permission },
-    };
-    changed.map(change).collect()
+    vec![AccessChange::SetPermission { role: role.name.clone(), range, read, write }]
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn below_level_four_a_permission_is_denied_before_another_is_allowed() {
-        let (range, name) = (KeyRange::prefix("a"), || "r".to_owned());
-        let (read, write) = (Permission::Read(range.clone()), Permission::Write(range.clone()));
-        let role = RoleReport { name: name(), permissions: vec![write.clone()] };
-        assert_eq!(
-            set_permission(&role, range, (true, false), false),
-            [
-                AccessChange::Deny { role: name(), permission: write },
-                AccessChange::Allow { role: name(), permission: read }
-            ]
-        );
-    }
 
     #[test]
     fn permissions_round_trip() {

@@ -9,7 +9,7 @@ use etcd_wire::messages::{
 use futures::{Stream, StreamExt as _, stream};
 use kv_net::when_woken;
 use kv_runtime::entropy;
-use kv_state::{LONG_TTL_MS_MAX, TTL_MS_MAX, access::Need, level::Level};
+use kv_state::{LONG_TTL_MS_MAX, access::Need};
 use kv_types::{
     AdminRequest, AdminResponse, LeaseStatus, Request, Response, Threshold, WriteOperation,
 };
@@ -70,18 +70,12 @@ impl Caller {
         }
         // This node's revision stands in if the grant reports none, and must not be older than one that the client has seen
         // elsewhere. Catching up comes first because it can fail, which must not be reported for a lease that exists.
-        let level = match self.view().applied().level {
-            level if level >= Level::THREE => self.refresh().await.map(|_revision| level)?,
-            _ => self.barrier().await?.level,
+        self.refresh().await?;
+        let lease = match request.id.cast_unsigned() {
+            0 => random_id(),
+            lease => lease,
         };
-        let operation = match request.id.cast_unsigned() {
-            // Below level 3, the store assigns small sequential ids, which may collide with those that clients choose.
-            0 if level < Level::THREE && ttl_ms <= TTL_MS_MAX => {
-                WriteOperation::GrantLease { ttl_ms }
-            }
-            0 => WriteOperation::GrantLeaseAs { lease: random_id(), ttl_ms },
-            lease => WriteOperation::GrantLeaseAs { lease, ttl_ms },
-        };
+        let operation = WriteOperation::GrantLeaseAs { lease, ttl_ms };
         let (revision, _has_effect, response) = self.write_with_revision(operation).await?;
         match response {
             Response::Refused { .. } => {
@@ -131,19 +125,17 @@ impl Caller {
         let lease = request.id.cast_unsigned();
         // A lease that is hidden from the user's listing must not look expired.
         self.authorize(Need::Something)?;
-        // Below level 4, the leader may run a release that can only list all leases.
-        let lookup = if self.view().applied().level >= Level::FOUR {
-            AdminRequest::Lease { lease }
-        } else {
-            AdminRequest::Leases
-        };
         // The keys and the revision are of one state. Only the remaining time comes from the leader.
         let read = self.service().lease(&self.ctx, lease, request.keys, self.timeout).await;
         let (mut revision, keys) = read.map_err(|error| self.status(&error))?;
         let mut found = None;
         if keys.is_some() {
-            found =
-                self.as_node().list_leases(lookup).await?.into_iter().find(|it| it.lease == lease);
+            found = self
+                .as_node()
+                .list_leases(AdminRequest::Lease { lease })
+                .await?
+                .into_iter()
+                .find(|it| it.lease == lease);
             if found.is_none() {
                 // It has ended since, so report a state without it.
                 revision = self.refresh().await?;

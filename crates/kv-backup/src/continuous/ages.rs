@@ -16,10 +16,10 @@ pub(super) struct Ages {
     by_segment: BTreeMap<u64, u64>,
 }
 
-/// Reads the cluster time, unless the nodes are too old to report it.
+/// Reads the cluster time.
 pub(super) async fn read_cluster_time(kv: &Client) -> Result<Option<u64>, Error> {
-    let summary = kv.cluster().timed_summary().await?;
-    let summary = summary.and_then(|it| serde_json::from_str::<serde_json::Value>(&it).ok());
+    let summary = kv.cluster().member_summary().await?;
+    let summary = serde_json::from_str::<serde_json::Value>(&summary).ok();
     Ok(summary.and_then(|it| it.get("cluster_time_ms")?.as_u64()))
 }
 

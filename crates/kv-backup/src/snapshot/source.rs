@@ -32,8 +32,7 @@ pub struct Source {
 impl Source {
     /// Chooses the revision, and reads the leases and users.
     pub async fn open(kv: &Client, skips_users: bool) -> Result<Self, BackupError> {
-        let backups = kv.backups().await.map_err(BackupError::Read)?;
-        let incarnation = backups.unwrap_or_default().incarnation_id();
+        let incarnation = kv.backups().await.map_err(BackupError::Read)?.incarnation_id();
         let first = kv.revision().await.map_err(BackupError::Read)?;
         let before = kv.leases().await.map_err(BackupError::Read)?;
         let digest = SavedAccess::digest(kv, skips_users).await?;

@@ -183,7 +183,7 @@ pub(crate) async fn role(global: &Global, args: Role) -> Result<(), Failure> {
     changed.map_err(Failure::Write)
 }
 
-/// Fails if the user lacks the role. Below feature level 4, nodes accept such a request and change nothing.
+/// Fails if the user lacks the role.
 fn check_revoke(report: &AccessReport, name: &str, role: &str) -> Result<(), Failure> {
     match report.users.iter().find(|user| user.name == name) {
         Some(user) if !user.roles.iter().any(|it| it == role) => Err(Failure::refused(
@@ -195,8 +195,7 @@ fn check_revoke(report: &AccessReport, name: &str, role: &str) -> Result<(), Fai
     }
 }
 
-/// Fails unless the role has exactly this permission, and warns if another one overlaps it. Below feature level 4, nodes
-/// accept a request without a match and change nothing.
+/// Fails unless the role has exactly this permission, and warns if another one overlaps it.
 fn check_deny(report: &AccessReport, name: &str, denied: &Permission) -> Result<(), Failure> {
     // The node reports an unknown or built-in role.
     let Some(role) = report.roles.iter().find(|role| role.name == name) else { return Ok(()) };

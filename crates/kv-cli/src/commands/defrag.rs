@@ -16,7 +16,7 @@ pub(super) async fn defrag(global: &Global) -> Result<(), Failure> {
     let kv = client(global)?;
     let (cluster, mut result) = (kv.cluster(), Ok(()));
     let backups = kv.backups().await.map_err(Failure::Read)?;
-    for backup in backups.iter().flat_map(|it| &it.list).filter(|it| it.held_bytes > 0) {
+    for backup in backups.list.iter().filter(|it| it.held_bytes > 0) {
         narrate(&format!(
             "error: the history after revision {} remains, because the backup {} holds it\nhint: run that backup, or drop it",
             backup.position, backup.name

@@ -93,7 +93,6 @@ pub(super) async fn is_open(kv: &Client) -> Result<bool, Failure> {
     match kv.access().report().await {
         Ok(report) => Ok(!report.enabled),
         Err(error) if error.kind() == ErrorKind::Denied => Ok(false),
-        Err(error) if error.kind() == ErrorKind::Unsupported => Ok(true),
         Err(error) => Err(Failure::Read(error)),
     }
 }

@@ -1,19 +1,14 @@
 //! `upgrade`: shows the nodes' releases, and raises the feature level to finish an upgrade.
 
-use futures::future::join_all;
-use kv_client::{
-    Client, ClusterStatus, NodeReport,
-    tools::{first_release, node_summary},
-};
+use kv_client::{ClusterStatus, NodeReport, tools::first_release};
 use kv_formats::jsonl::Object;
-use kv_types::units::Warning;
 use serde_json::Value;
 
 use super::builder;
 use crate::args::{Format, Global, UpgradeStep};
 use crate::ask;
 use crate::failure::Failure;
-use crate::output::{Output, Print as _, escape, narrate};
+use crate::output::{Output, escape, narrate};
 
 pub(crate) async fn upgrade(global: &Global, step: Option<UpgradeStep>) -> Result<(), Failure> {
     let output = Output::new(global.output)?;
@@ -21,10 +16,10 @@ pub(crate) async fn upgrade(global: &Global, step: Option<UpgradeStep>) -> Resul
     let kv = builder(global).discover(true).connect_lazily().map_err(Failure::Read)?;
     let status = kv.cluster().status().await.map_err(Failure::Read)?;
     match step {
-        None => show(output, &kv, &status).await,
+        None => show(output, &status),
         Some(UpgradeStep::Finish) => {
             let level = if status.level_possible > status.level {
-                confirm_level(global, &kv, &status).await?;
+                confirm_level(global, &status).await?;
                 let raised = kv.cluster().raise_level(status.level_possible).await;
                 raised.map_err(Failure::Write)?
             } else {
@@ -35,12 +30,9 @@ pub(crate) async fn upgrade(global: &Global, step: Option<UpgradeStep>) -> Resul
     }
 }
 
-/// The feature level from which large values are stored in blob files.
-const BLOB_LEVEL: u16 = 4;
-
 const HEADER: [&str; 4] = ["node", "release", "levels", "problem"];
 
-async fn show(mut output: Output, kv: &Client, status: &ClusterStatus) -> Result<(), Failure> {
+fn show(mut output: Output, status: &ClusterStatus) -> Result<(), Failure> {
     let row = |node: &NodeReport| {
         let id = node.id.map_or_else(|| "?".to_owned(), |id| id.to_string());
         let blocker = status.level_blocked.iter().find(|blocker| node.id == Some(blocker.id));
@@ -64,9 +56,6 @@ async fn show(mut output: Output, kv: &Client, status: &ClusterStatus) -> Result
     }
     output.flush()?;
     remind(&output, status);
-    if output.format() != Format::Json {
-        warn_about_quota(kv, status).await;
-    }
     let is_newest = status.level_possible == status.level;
     if is_newest || status.can_raise_level() { Ok(()) } else { Err(Failure::Problem) }
 }
@@ -134,33 +123,8 @@ fn conclusion(status: &ClusterStatus) -> String {
     }
 }
 
-/// Warns if the upgrade introduces blob files to a store that has no room for converting its tables.
-async fn warn_about_quota(kv: &Client, status: &ClusterStatus) {
-    if status.level >= BLOB_LEVEL || status.level_possible < BLOB_LEVEL {
-        return;
-    }
-    let nodes = status.nodes.iter().flat_map(|node| &node.status);
-    if join_all(nodes.map(|node| nears_quota(kv, node.id))).await.contains(&Some(true)) {
-        Warning::NearQuota.print("the data takes more than 80 % of `quota.size`. The upgrade moves large values to blob files, which can \
-             take more space, so it leaves them in place until you raise the quota or free space",
-        );
-    }
-}
-
-/// Returns `None` if the node does not tell.
-async fn nears_quota(kv: &Client, node: u64) -> Option<bool> {
-    let summary: Value =
-        serde_json::from_str(&node_summary(&kv.cluster(), node).await.ok()??).ok()?;
-    let (used, quota) = (summary["data_bytes"].as_u64()?, summary["quota_bytes"].as_u64()?);
-    Some(quota > 0 && used > quota / 5 * 4)
-}
-
 /// Explains that raising the level rules out a downgrade, and asks for confirmation.
-async fn confirm_level(
-    global: &Global,
-    kv: &Client,
-    status: &ClusterStatus,
-) -> Result<(), Failure> {
+async fn confirm_level(global: &Global, status: &ClusterStatus) -> Result<(), Failure> {
     let level = status.level_possible;
     let is_too_old =
         |node: &&NodeReport| node.levels.as_ref().is_some_and(|levels| *levels.end() < level);
@@ -172,7 +136,6 @@ async fn confirm_level(
             "`kvctl upgrade` shows all nodes; nothing was changed",
         ));
     }
-    warn_about_quota(kv, status).await;
     let older = match first_release(level) {
         Some(release) => format!("releases before {release}"),
         None => format!("releases that do not support level {level}"),

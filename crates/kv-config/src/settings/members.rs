@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::members::MembersConfig;
 use kv_replica::{MEMBERS_MAX, check_name, main_address, url_address};
-use kv_state::level::Level;
 
 use super::setting::Draft;
 
@@ -79,7 +78,7 @@ fn check_urls(urls: &[String]) -> Result<(), String> {
 
 /// Checks `node.peers` against the settings that it replaces or needs.
 pub(super) fn check(draft: &Draft, found: &mut Vec<(&'static str, String)>) {
-    let (members, level) = (&draft.operations.members, draft.operations.first_level);
+    let members = &draft.operations.members;
     found.extend(check_standbys(members).err().map(|message| ("node.standbys", message)));
     if members.peers.is_empty() {
         if !members.advertise_peer.is_empty() {
@@ -95,12 +94,6 @@ pub(super) fn check(draft: &Draft, found: &mut Vec<(&'static str, String)>) {
     ];
     for (name, _) in replaced.into_iter().filter(|(_, is_given)| *is_given) {
         found.push((name, format!("{name} and node.peers cannot be combined: with node.peers, ids are assigned automatically")));
-    }
-    if level < Level::FOUR.get() {
-        found.push((
-            "node.first-level",
-            format!("node.first-level is {level}, but node.peers needs level 4"),
-        ));
     }
 }
 

@@ -8,13 +8,12 @@ use serde_json::{Value, json};
 use super::store::{Store, unexpected_response};
 
 pub(super) async fn backups(store: &Store<'_>) -> Result<Value, Fault> {
-    let backups = match store.admin(AdminRequest::Backup(BackupRequest::List)).await {
-        Ok(AdminResponse::Backups(backups)) => backups.into_inner().list,
-        // A cluster below feature level 5 records none.
-        Err(Fault::Unsupported { .. }) => Vec::new(),
-        Ok(_) => return Err(unexpected_response()),
-        Err(error) => return Err(error),
+    let AdminResponse::Backups(backups) =
+        store.admin(AdminRequest::Backup(BackupRequest::List)).await?
+    else {
+        return Err(unexpected_response());
     };
+    let backups = backups.into_inner().list;
     let now_ms = unix_ms(kv_runtime::wall_clock());
     let listed = backups.iter().map(|backup| {
         json!({

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use kv_state::level::Level;
 use kv_types::{
     AdminRequest, AdminResponse, Fault, KeyValue, LeaseStatus, NATIVE_LOCKS, lock_queue,
 };
@@ -45,10 +44,7 @@ pub(super) async fn get(store: &Store<'_>, query: Query<'_>) -> Result<Value, Fa
 
 /// Returns a lease, unless it has ended.
 pub(super) async fn find(store: &Store<'_>, lease: u64) -> Result<Option<LeaseStatus>, Fault> {
-    // Below level 4, the leader may be too old to look up one lease.
-    let is_current = store.service.view().applied().level >= Level::FOUR;
-    let request = if is_current { AdminRequest::Lease { lease } } else { AdminRequest::Leases };
-    Ok(leases(store, request).await?.into_iter().find(|it| it.lease == lease))
+    Ok(leases(store, AdminRequest::Lease { lease }).await?.pop())
 }
 
 async fn leases(store: &Store<'_>, request: AdminRequest) -> Result<Vec<LeaseStatus>, Fault> {

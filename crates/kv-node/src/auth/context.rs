@@ -45,7 +45,7 @@ pub enum Credential {
     Token {
         /// The id of the token.
         id: TokenId,
-        /// Identifies the login, from feature level 7.
+        /// Identifies the login. The tokens from before feature level 7 have none.
         nonce: Option<u64>,
         /// A fingerprint of the signing key. Rotating the key ends the login.
         key: Redacted<u64>,
@@ -238,7 +238,7 @@ impl AuthContext {
         }
     }
 
-    /// Like [`attribute`](Self::attribute), and attaches the rules if they can matter. Requires feature level 4.
+    /// Like [`attribute`](Self::attribute), and attaches the rules if they can matter.
     pub fn attribute_with_rules(&self, command: Bytes, changes_access: bool) -> Bytes {
         match self.access.epoch() {
             0 if !changes_access => command,

@@ -11,10 +11,7 @@ use crate::auth::{
 use kv_config::auth::TokenKind;
 use kv_replica::pipeline::Source;
 use kv_runtime::{entropy, unix_time};
-use kv_state::{
-    access::{Access, Need, Rules},
-    level::Level,
-};
+use kv_state::access::{Access, Need, Rules};
 use kv_types::{
     AccessChange, BCRYPT_COST_MAX, Fault, LoggedIn, Login, LoginRefusal, Secret, TokenId,
     bcrypt_cost,
@@ -163,7 +160,7 @@ impl Auth {
         &self,
         principal: &Principal,
         presented: String,
-        (is_etcd, level): (bool, Level),
+        is_etcd: bool,
     ) -> Result<LoggedIn, Fault> {
         let Principal::User { id, generation, name, credential } = principal else {
             return Ok(LoggedIn::default());
@@ -198,13 +195,8 @@ impl Auth {
                     (presented, (now + ttl / 2).max(logged.unwrap_or_default()))
                 }
                 _ => {
-                    let nonce = (level >= Level::SEVEN).then(entropy);
-                    let mut token =
-                        Token { user: *id, generation: *generation, expires: now + ttl, nonce };
-                    // A login in the same second as one that has ended would get the same token.
-                    while access.has_ended(token.id()) {
-                        token.expires += Duration::from_secs(1);
-                    }
+                    let (expires, nonce) = (now + ttl, Some(entropy()));
+                    let token = Token { user: *id, generation: *generation, expires, nonce };
                     (sign(&token, &access).unwrap_or_default(), token.expires)
                 }
             };
@@ -222,9 +214,8 @@ impl Auth {
         configured.or(settings.policies().auth.hashes_with_bcrypt.then_some(ETCD_BCRYPT_COST))
     }
 
-    async fn hash_password(&self, password: String, level: Level) -> Result<String, Fault> {
-        // Nodes below level 4 cannot verify bcrypt.
-        let Some(cost) = self.bcrypt_cost().filter(|_| level >= Level::FOUR) else {
+    async fn hash_password(&self, password: String) -> Result<String, Fault> {
+        let Some(cost) = self.bcrypt_cost() else {
             return self.passwords.hash(password, secrets::hash_password).await;
         };
         let hash =
@@ -242,7 +233,6 @@ impl Auth {
         &self,
         auth: &AuthContext,
         change: &mut AccessChange,
-        level: Level,
     ) -> Result<(), Fault> {
         let (secret, need) = match change {
             AccessChange::AddUser { secret, .. } => (secret, Need::Admin),
@@ -284,7 +274,7 @@ impl Auth {
         // Checked early, so that an unauthorized client cannot make the node hash.
         auth.check(need)?;
         *secret = match std::mem::take(secret) {
-            Secret::Password(password) => Secret::Hash(self.hash_password(password, level).await?),
+            Secret::Password(password) => Secret::Hash(self.hash_password(password).await?),
             Secret::Key(key) => Secret::Hash(secrets::hash_key(&key)),
             Secret::Hash(hash) if bcrypt_cost(&hash) > Some(BCRYPT_COST_MAX) => {
                 let reason = format!("the cost of a bcrypt hash must be at most {BCRYPT_COST_MAX}");

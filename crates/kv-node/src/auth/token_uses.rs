@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 const BATCH_MAX: usize = 1_024;
 
 /// The extensions that are not in the replicated state yet. This node honours them meanwhile, so that tokens do not expire
-/// in use without a quorum, or below feature level 4.
+/// in use without a quorum.
 #[derive(Debug, Default)]
 pub(crate) struct TokenUses {
     /// Expiries in milliseconds since the Unix epoch.

@@ -7,7 +7,7 @@
 //! The HMAC key is part of the replicated state, so nodes need not share sessions. A token is valid until it has been
 //! unused for its TTL, its user is signed out, or the key is rotated.
 //!
-//! From feature level 7, the nonce tells apart the logins of one second. Such a token is extended, but never replaced.
+//! The nonce tells apart the logins of one second. A token is extended, and replaced only if it is too old to have a nonce.
 
 use std::time::Duration;
 

@@ -94,10 +94,4 @@ impl LocalNode {
         let listed = self.listed.get(&self.id).map(|info| info.peer_addr.clone());
         listed.or_else(|| kv_replica::main_address(self.members.peer_urls()).ok())
     }
-
-    /// Returns the feature level that a new cluster is raised to.
-    pub(crate) fn first_level(&self) -> Level {
-        let first = Level::new(self.settings.load().first_level).unwrap_or_default();
-        first.min(self.newest_level)
-    }
 }

@@ -16,12 +16,11 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kv_replica::{Proposal, pipeline::Claim};
-use kv_state::level::{self, Level};
 use kv_types::{AdminRequest, Consistency, Fault, Outcome, Overload, Response, WatchRequest};
 use raft_core::{LogIndex, Micros, NodeId};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
-use super::{bootstrap, preflight::Preflight};
+use super::preflight::Preflight;
 use crate::{
     auth::{Auth, AuthContext, Principal},
     base::{
@@ -394,39 +393,5 @@ impl Dispatcher {
         let batch = self.dispatch([job].into_iter(), deadline, None);
         let response = batch.wait_until(deadline).await.pop().flatten();
         response.unwrap_or(Err(Fault::Timeout { node: self.local.node() }))?.into_response()
-    }
-
-    /// Checks that the cluster is at the feature level that a request needs.
-    ///
-    /// # Errors
-    /// It is at a lower level.
-    pub fn check_level(&self, needed: Level) -> Result<(), Fault> {
-        let node = self.local.node();
-        match needed {
-            Level::ONE => Ok(()),
-            // The client retries this error.
-            _ if self.is_about_to_reach(needed) => Err(Fault::NoLeader { node }),
-            _ => Ok(level::check(node, needed, self.gate.applied().level)?),
-        }
-    }
-
-    /// Returns whether a new cluster is about to reach a feature level.
-    pub fn is_about_to_reach(&self, level: Level) -> bool {
-        *self.consensus.level.borrow() < level
-            && bootstrap::is_in_progress(
-                level,
-                self.local.first_level(),
-                self.local.clock.now(),
-                &self.gate.applied(),
-            )
-    }
-
-    /// Waits while a new cluster is about to reach the feature level `wanted`, or its first level if that is lower.
-    pub async fn wait_for_first_level(&self, wanted: Level, wait_max: Duration) {
-        let target = self.local.first_level().min(wanted);
-        let mut level = self.consensus.level.subscribe();
-        if self.is_about_to_reach(target) {
-            drop(timeout(wait_max, level.wait_for(|level| *level >= target)).await);
-        }
     }
 }

@@ -26,7 +26,6 @@ use kv_replica::{
     takeover::Standing,
 };
 use kv_runtime::invariant;
-use kv_state::level::{self, Level};
 use kv_telemetry::Telemetry;
 use kv_types::{AdminRequest, AdminResponse, Fault, MemberChange, Outcome, Response};
 use raft_core::{
@@ -43,7 +42,6 @@ use crate::{
         local::LocalNode,
     },
     cluster::peers::PeerKeeper,
-    dispatch::bootstrap::Bootstrap,
     driver::{
         apply::ApplyQueue, capacity::Capacity, elections::Elections, promotions::Promotions, roles,
         roll_call::RollCallDriver, snapshots::SnapshotWork, storage_events,
@@ -112,7 +110,6 @@ pub(crate) struct ConsensusDriver {
     peers: PeerKeeper,
     storage_ids: StorageIds,
     roll_call: RollCallDriver,
-    bootstrap: Bootstrap,
     promotions: Promotions,
     held: HeldWrites<Waiter>,
     freshness: Freshness,
@@ -189,7 +186,6 @@ impl ConsensusDriver {
         peers: PeerKeeper,
         storage_ids: StorageIds,
         roll_call: RollCallDriver,
-        bootstrap: Bootstrap,
     ) -> Self {
         consensus.choose_history(handles.local.settings.load().chosen_history);
         Self {
@@ -203,7 +199,6 @@ impl ConsensusDriver {
             peers,
             storage_ids,
             roll_call,
-            bootstrap,
             promotions: Promotions::new(),
             held: HeldWrites::new(Waiter::is_abandoned),
             freshness: Freshness::new(handles.local.heartbeat, handles.local.disk_stall),
@@ -217,7 +212,7 @@ impl ConsensusDriver {
         }
     }
 
-    /// Proposes the changes that a leader makes on its own: storage ids, promotions, and the feature level of a new cluster.
+    /// Proposes the changes that a leader makes on its own: storage ids and promotions.
     fn maintain_cluster(&mut self, now: Micros) {
         let waiter = Waiter::Internal;
         let membership = self.peers.cluster().membership();
@@ -231,12 +226,6 @@ impl ConsensusDriver {
         if let Some(change) = change {
             self.consensus
                 .handle(now, ReplicaInput::ChangeMembership { plan: change.into(), waiter });
-        } else if let Some(to) = self
-            .bootstrap
-            .due(now, &self.gate.applied(), membership, || self.peers.cluster().programs())
-        {
-            let programs = self.peers.cluster().programs();
-            self.consensus.handle(now, ReplicaInput::RaiseLevel { to, programs, waiter });
         }
     }
 
@@ -419,15 +408,6 @@ impl ConsensusDriver {
         let cluster = self.peers.cluster();
         match kv_replica::plan_with_attributes(cluster.membership(), changes) {
             Err(reason) => refused(reason, 0),
-            // Older releases cannot decode attributes, so the first ones need level 4.
-            Ok(plan)
-                if !plan.attributes.is_empty() && cluster.membership().attributes().is_empty() =>
-            {
-                match level::check(self.local.node(), Level::FOUR, self.gate.applied().level) {
-                    Ok(()) => ControlFlow::Continue(plan),
-                    Err(error) => ControlFlow::Break(Err(error)),
-                }
-            }
             Ok(plan) if !plan.change.0.is_empty() => ControlFlow::Continue(plan),
             Ok(_) if !cluster.is_settled() => {
                 refused("that change is still under way".to_owned().into(), RETRY_AFTER_MS)

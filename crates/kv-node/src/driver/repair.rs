@@ -4,9 +4,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use crossbeam_channel::RecvTimeoutError;
 use kv_net::Connector;
-use kv_replica::{NoResponse, RepairPeers, RepairSource, Repairer, ReplicaInput};
+use kv_replica::{RepairPeers, RepairSource, Repairer, ReplicaInput};
 use kv_runtime::spawn_blocking;
-use kv_state::level::Level;
 use kv_telemetry::jobs::Job;
 use kv_types::{RepairRequest, RepairResponse};
 use raft_core::NodeId;
@@ -79,15 +78,8 @@ impl RepairThread {
         }
     }
 
-    /// Checks that a member is connected, and has the repair service.
-    fn check_peer(&self, peer: NodeId) -> Result<(), NoResponse> {
-        let highest = self.cluster.current().programs().get(&peer).map(|it| it.levels.highest);
-        match highest {
-            _ if self.local.lifecycle.is_stopping() => Err(NoResponse::Unreachable),
-            None => Err(NoResponse::Unreachable),
-            Some(highest) if highest < Level::FIVE.get() => Err(NoResponse::Unsupported),
-            Some(_) => Ok(()),
-        }
+    fn can_reach(&self, peer: NodeId) -> bool {
+        !self.local.lifecycle.is_stopping() && self.cluster.current().programs().contains_key(&peer)
     }
 }
 
@@ -98,13 +90,11 @@ struct Connections<'a> {
 }
 
 impl RepairPeers for Connections<'_> {
-    fn request(
-        &mut self,
-        to: NodeId,
-        request: RepairRequest,
-    ) -> Result<RepairResponse, NoResponse> {
+    fn request(&mut self, to: NodeId, request: RepairRequest) -> Option<RepairResponse> {
         let RepairThread { cluster, connector, runtime, max_frame_bytes, .. } = self.thread;
-        self.thread.check_peer(to)?;
+        if !self.thread.can_reach(to) {
+            return None;
+        }
         let (cluster, connector, open) =
             (Arc::clone(cluster), Arc::clone(connector), self.open.remove(&to));
         let options =
@@ -127,16 +117,18 @@ impl RepairPeers for Connections<'_> {
             match kv_runtime::thread::recv_timeout(&response, POLL) {
                 Ok(Ok((response, client))) => {
                     self.open.insert(to, client);
-                    return Ok(response);
+                    return Some(response);
                 }
                 Ok(Err(error)) => {
                     tracing::debug!(target: LOG_TARGET, peer = to.get(), error, "a request has failed");
-                    return Err(NoResponse::Unreachable);
+                    return None;
                 }
+                Err(RecvTimeoutError::Timeout) if self.thread.can_reach(to) => {}
                 Err(RecvTimeoutError::Timeout) => {
-                    self.thread.check_peer(to).inspect_err(|_| task.abort())?
+                    task.abort();
+                    return None;
                 }
-                Err(RecvTimeoutError::Disconnected) => return Err(NoResponse::Unreachable),
+                Err(RecvTimeoutError::Disconnected) => return None,
             }
         }
     }

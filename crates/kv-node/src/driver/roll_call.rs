@@ -11,7 +11,6 @@ use kv_replica::{
     kept::{self, Reason},
     roll_call::{CallOutcome, Detection, Marks, RollCall, Verdict},
 };
-use kv_state::level::Level;
 use kv_telemetry::jobs::Job;
 use raft_core::{Envelope, FatalError, LogPos, Micros, NodeId};
 use raft_rpc::{Hello, LinkStatus, Purpose, handshake};
@@ -226,7 +225,7 @@ impl Caller {
         let (mut failures, mut has_responded) = (0_u32, false);
         loop {
             let status = link.borrow_and_update().clone();
-            if status.connected && status.levels.highest >= Level::FIVE.get() {
+            if status.connected {
                 kv_runtime::select! {
                     changed = link.changed() => {
                         changed.ok()?;
@@ -245,9 +244,6 @@ impl Caller {
                         sleep(RETRY_PAUSE).await;
                     }
                 }
-            } else if status.connected {
-                let pause = self.finish(peer, CallOutcome::Unsupported).await?;
-                timeout(pause, link.changed()).await.unwrap_or(Ok(())).ok()?;
             } else {
                 if status.last_error.is_some() {
                     self.finish(peer, CallOutcome::Failed).await?;

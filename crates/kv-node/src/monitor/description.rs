@@ -3,13 +3,12 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kv_state::FIRST_REVISION;
 use kv_state::level::RELEASE;
 use kv_telemetry::divergence::Verdict;
 use kv_types::{
     CertifiedClient, Consistency, Fault, GetRequest, Growing, Inspection, NodeDescription,
     NodeStatus, RESTORE_MARKER, Response, SelfReport, TlsReport,
-    reported_settings::{AUTH_REQUIRED, FIRST_LEVEL, INSECURE, TLS_REQUIRED},
+    reported_settings::{AUTH_REQUIRED, INSECURE, TLS_REQUIRED},
 };
 use raft_core::Voters;
 use serde_json::json;
@@ -69,15 +68,11 @@ pub async fn describe(monitor: &Monitor) -> NodeDescription {
 /// Returns the settings that should be equal on all nodes, including those that can be reloaded.
 fn settings(monitor: &Monitor) -> Vec<(String, String)> {
     let requires_tls = monitor.tls.as_ref().is_some_and(|tls| tls.is_required());
-    let mut live = vec![
+    let live = [
         (AUTH_REQUIRED, monitor.local.settings.load().auth.required.to_string()),
         (INSECURE, monitor.local.settings.load().insecure.to_string()),
         (TLS_REQUIRED, requires_tls.to_string()),
     ];
-    // Afterwards, it has no effect.
-    if monitor.state.applied().revision == FIRST_REVISION {
-        live.push((FIRST_LEVEL, monitor.local.first_level().get().to_string()));
-    }
     let live = live.into_iter().map(|(name, value)| (name.to_owned(), value));
     monitor.local.comparable.iter().cloned().chain(live).collect()
 }

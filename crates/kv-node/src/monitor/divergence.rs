@@ -4,10 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use kv_replica::{ReplicaInput, condemn_store};
 use kv_runtime::spawn_blocking;
-use kv_state::{
-    command::{self, StateCheck},
-    level::Level,
-};
+use kv_state::command::{self};
 use kv_telemetry::jobs;
 use kv_telemetry::{Telemetry, divergence::Verdict};
 use kv_types::AdminRequest;
@@ -19,7 +16,6 @@ use crate::{
     cluster::ClusterHandle,
     dispatch::dispatcher::{Dispatcher, Job},
     handle::ConsensusHandle,
-    read::gate::ReadGate,
 };
 
 const LOG_TARGET: &str = "kv_server::server::state_checks::checker";
@@ -33,7 +29,6 @@ pub(crate) struct StateChecker {
     pub(crate) consensus: Arc<ConsensusHandle>,
     pub(crate) cluster: Arc<ClusterHandle>,
     pub(crate) telemetry: Arc<Telemetry>,
-    pub(crate) gate: Arc<ReadGate>,
     pub(crate) dispatcher: Arc<Dispatcher>,
 }
 
@@ -81,8 +76,7 @@ impl StateChecker {
     }
 
     fn propose(&self, leads: bool, members: &Membership) {
-        let level = self.gate.applied().level;
-        if level < Level::THREE || members.nodes().len() < 2 {
+        if members.nodes().len() < 2 {
             return;
         }
         let now = Duration::from_micros(self.local.clock.now().0);
@@ -90,10 +84,7 @@ impl StateChecker {
             let mut checks = self.telemetry.divergence.lock();
             (checks.reports_due(now), checks.marker_due(now, leads, members))
         };
-        let marker = marker.map(|scan| match level < Level::FOUR {
-            true => command::check_state(StateCheck { node: scan.node, index: 0, hash: 0 }),
-            false => command::scan_rows(&scan),
-        });
+        let marker = marker.as_ref().map(command::scan_rows);
         for command in reports.into_iter().map(command::check_state).chain(marker) {
             self.dispatcher.propose_internal(command, Instant::now() + PROPOSAL_TIMEOUT);
         }

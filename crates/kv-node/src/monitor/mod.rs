@@ -2,6 +2,7 @@
 
 pub(crate) mod addresses;
 mod backups;
+pub(crate) mod baseline;
 pub mod description;
 pub(crate) mod detour;
 mod diagnostics;

@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use kv_config::members::MembersConfig;
-use kv_state::level::Level;
 use kv_telemetry::jobs::Job as BackgroundJob;
 use kv_types::{AdminRequest, Fault, Growing, MemberChange, MemberUpdate};
 use raft_core::{Membership, NodeId};
@@ -28,18 +27,13 @@ pub(crate) async fn publish(monitor: Arc<Monitor>, client_port: u16) {
     let attempts = async {
         let mut logged = None;
         while let Err(error) = attempt(&monitor, client_port).await {
-            let is_refused = matches!(
-                error,
-                Fault::ChangeRefused { retry_after_ms: 0, .. } | Fault::Unsupported { .. }
-            );
-            if is_refused && logged.replace(error.clone()).as_ref() != Some(&error) {
-                tracing::warn!(target: LOG_TARGET, %error, "cannot publish this node's name and URLs; retrying");
-            }
-            if matches!(error, Fault::ChangeRefused { retry_after_ms: 0, .. }) {
-                monitor.local.jobs.failed(BackgroundJob::Publication, &error);
-            }
-            // A cluster below level 4 refuses until it is upgraded, which must not keep the node from serving.
+            let is_refused = matches!(error, Fault::ChangeRefused { retry_after_ms: 0, .. });
             if is_refused {
+                if logged.replace(error.clone()).as_ref() != Some(&error) {
+                    tracing::warn!(target: LOG_TARGET, %error, "cannot publish this node's name and URLs; retrying");
+                }
+                monitor.local.jobs.failed(BackgroundJob::Publication, &error);
+                // That must not keep the node from serving.
                 monitor.cluster.published.send_replace(true);
             }
             sleep(if is_refused { REFUSED_PAUSE } else { RETRY_PAUSE }).await;
@@ -81,9 +75,6 @@ async fn attempt(monitor: &Monitor, client_port: u16) -> Result<(), Fault> {
         if monitor.tls.as_ref().is_some_and(|tls| tls.is_required()) { "https" } else { "http" };
     let update =
         desired(members, &membership, local.id, (scheme, client_port)).ok_or_else(timed_out)?;
-    if membership.attributes().is_empty() {
-        dispatcher.check_level(Level::FOUR)?;
-    }
     let request =
         AdminRequest::ChangeMembers { changes: vec![MemberChange::Update(Growing(update))] };
     let batch =

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kv_state::level::Level;
 use kv_telemetry::{alarms::Change, metrics::Counts, rates::Rates};
 use kv_types::IncarnationOrigin;
 use raft_core::Membership;
@@ -35,7 +36,7 @@ impl Timeline {
         let (members, applied) = (cluster.committed().0, monitor.gate.applied());
         // A node that replays its log would report the past as news, and a new cluster the levels that it passes.
         if applied.index >= monitor.local.log_end
-            && !monitor.dispatcher.is_about_to_reach(monitor.local.first_level())
+            && applied.level >= Level::BASELINE
             && !members.nodes().is_empty()
             && !members.is_joint()
         {

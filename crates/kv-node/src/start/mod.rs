@@ -23,7 +23,7 @@ use kv_types::ImportStage;
 use lsm_store::{Executor, vfs::Vfs};
 use raft_core::MembershipError;
 use raft_rpc::{ClusterId, Hello, Purpose, StorageId};
-use tokio::{runtime::Handle, sync::watch, time::Instant};
+use tokio::{runtime::Handle, time::Instant};
 
 use self::threads::Threads;
 use crate::{
@@ -62,10 +62,10 @@ use crate::{
         work::Work,
     },
     monitor::{
-        Monitor, addresses::AddressMonitor, detour::lead_from_within_reach,
-        divergence::StateChecker, holders::revoke_holds, limits::count_prefixes,
-        priority::lead_if_preferred, publish::publish, relocation::Relocator,
-        removal::check_removal, sampler::Sampler, speed::compare_on_request,
+        Monitor, addresses::AddressMonitor, baseline::request_baseline,
+        detour::lead_from_within_reach, divergence::StateChecker, holders::revoke_holds,
+        limits::count_prefixes, priority::lead_if_preferred, publish::publish,
+        relocation::Relocator, removal::check_removal, sampler::Sampler, speed::compare_on_request,
     },
     parts::NodeParts,
     peer::PeerPort,
@@ -98,6 +98,8 @@ pub struct Environment {
     pub peer_addr: SocketAddr,
     /// All TCP listeners for clients and peers.
     pub listeners: Vec<Listener>,
+    /// The highest feature level that the node supports.
+    pub newest_level: Level,
 }
 
 impl Environment {
@@ -167,6 +169,7 @@ impl Node {
         let mut replica_config = replica_config(config)?;
         (replica_config.storage.events, replica_config.progress) =
             (events, Arc::clone(&env.progress));
+        replica_config.newest_level = env.newest_level;
         let options = kv_replica::OpenOptions {
             executor: if kv_runtime::is_simulated() { Executor::Inline } else { Executor::Threads },
             compaction_threads: Sizing::detect().compaction_threads(),
@@ -202,8 +205,7 @@ impl Node {
             .map_err(NodeError::Audit)?;
         audit.record_applied(replica.applier.take_audit(), replica.report.last.index.0);
 
-        let local =
-            local_node(config, env, &replica, replica_config.newest_level, clock, jobs, takeovers);
+        let local = local_node(config, env, &replica, clock, jobs, takeovers);
         local.events.add_start(RELEASE);
         replica
             .report
@@ -272,12 +274,6 @@ impl Node {
         &self.threads.parts.telemetry
     }
 
-    /// Subscribes to the feature level of the cluster.
-    #[must_use]
-    pub fn level(&self) -> watch::Receiver<Level> {
-        self.threads.parts.consensus.level.subscribe()
-    }
-
     /// Returns a handle for the process around the node.
     #[must_use]
     pub fn control(&self) -> Control {
@@ -337,7 +333,6 @@ fn local_node(
     config: &ServerConfig,
     env: &Environment,
     replica: &Parts<Waiter>,
-    newest_level: Level,
     clock: Clock,
     jobs: Arc<FailingJobs>,
     takeovers: Record,
@@ -373,7 +368,7 @@ fn local_node(
         heartbeat: config.raft.heartbeat,
         election_timeout: config.raft.election,
         disk_stall: config.raft.disk_stall,
-        newest_level,
+        newest_level: env.newest_level,
         may_bootstrap: is_new && is_founder,
         log_end: replica.report.last.index,
         vfs: Arc::clone(&env.vfs),
@@ -496,7 +491,6 @@ fn spawn_tasks(
         consensus: Arc::clone(&parts.consensus),
         cluster: Arc::clone(&parts.cluster),
         telemetry: Arc::clone(&parts.telemetry),
-        gate: Arc::clone(&parts.gate),
         dispatcher: Arc::clone(&parts.dispatcher),
     };
     let addresses = AddressMonitor {
@@ -511,6 +505,7 @@ fn spawn_tasks(
     drop(spawn_on(runtime, revoke_holds(Arc::clone(monitor))));
     drop(spawn_on(runtime, checker.run()));
     drop(spawn_on(runtime, publish(Arc::clone(monitor), client_addr.port())));
+    drop(spawn_on(runtime, request_baseline(Arc::clone(monitor))));
     drop(spawn_on(runtime, addresses.run()));
     drop(spawn_on(runtime, Relocator::new(Arc::clone(monitor)).run()));
     drop(spawn_on(runtime, lead_from_within_reach(Arc::clone(monitor))));

@@ -13,7 +13,6 @@ use super::LOG_TARGET;
 use crate::{
     base::{driver_queue::Driver as _, events::EventKind, inbox::Inbox},
     cluster::{introduction::Introducer, link_owner::Owner, peers::PeerKeeper},
-    dispatch::bootstrap::Bootstrap,
     driver::{
         apply::ApplyDriver,
         capacity::Reclaimer,
@@ -162,7 +161,6 @@ impl Threads {
         drop(spawn_on(runtime, introducer.await_leader()));
         let peers =
             PeerKeeper::new(Arc::clone(cluster), connector, owner, runtime.clone(), frames.peer);
-        let bootstrap = Bootstrap::new(local.may_bootstrap, local.first_level());
         let mut driver = ConsensusDriver::new(
             &storage,
             replica.consensus,
@@ -170,7 +168,6 @@ impl Threads {
             peers,
             storage_ids,
             roll_call,
-            bootstrap,
         );
         // This publishes the membership, which the first request may need before the thread has run. If it fails, the
         // thread's next step stops too.

@@ -189,7 +189,7 @@ impl<W> Consensus<W> {
         if newly_leads {
             self.wall_clock.forget();
             let leadership = self.clock.start_leading(now, self.logged_time_ms());
-            self.leases.lead(leadership, self.applied.level);
+            self.leases.lead(leadership);
         } else if change.role != RoleKind::Leader {
             self.clock.stop_leading();
             self.leases.stop_leading();

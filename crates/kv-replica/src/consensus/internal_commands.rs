@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_state::{command, level::Level};
+use kv_state::command;
 use raft_core::{Micros, RoleKind};
 
 use super::{
@@ -24,8 +24,7 @@ impl<W> Consensus<W> {
         now: Micros,
         stamp_ms: u64,
     ) -> Option<(Bytes, Option<W>)> {
-        let level = self.applied.level.max(self.levels.at_start);
-        if self.role.role != RoleKind::Leader || level < Level::FOUR {
+        if self.role.role != RoleKind::Leader {
             return None;
         }
         self.wall_clock.take_due(now, stamp_ms).map(|unix_ms| (command::set_clock(unix_ms), None))

@@ -69,7 +69,6 @@ impl<W> Consensus<W> {
             now: self.now,
             leadership: self.clock.leadership()?,
             commit: self.raft.status().commit,
-            level: self.applied.level,
             backlog: &self.backlog,
         };
         Some((&mut self.leases, view))

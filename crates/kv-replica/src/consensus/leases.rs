@@ -4,7 +4,7 @@
 //! renewed. A renewal therefore costs no log entry. A new leader does not know when a lease was last renewed and
 //! restarts its TTL.
 //!
-//! From level 2 on, each lease also has a *bound*: a cluster time past which a new leader does not restart it. Frequent
+//! Each lease also has a *bound*: a cluster time past which a new leader does not restart it. Frequent
 //! elections thus cannot keep an abandoned lease alive. The leader extends the bound of a renewed lease through the
 //! log.
 //!
@@ -32,7 +32,6 @@ use std::{
 use kv_state::{
     LeaseNews,
     lease::{bound_from, grant_index},
-    level::Level,
 };
 use kv_types::{LEASE_FENCE, LEASE_HOLD, LeaseStatus};
 use raft_core::{LogIndex, Micros};
@@ -60,7 +59,6 @@ pub(crate) struct LeaderView<'a> {
     pub(crate) now: Micros,
     pub(crate) leadership: Leadership,
     pub(crate) commit: LogIndex,
-    pub(crate) level: Level,
     pub(crate) backlog: &'a Backlog,
 }
 
@@ -118,15 +116,13 @@ impl Lease {
     ///
     /// A committed extension always counts. So does an uncommitted one that was logged a whole TTL before the previous
     /// bound: a successor that lacks it resumes cluster time from an earlier entry, and so has a whole TTL left.
-    /// Renewals therefore need no disk. This takes level 4, because older releases also count time that was never
-    /// logged.
+    /// Renewals therefore need no disk.
     fn safe_bound_ms(&self, id: u64, view: &LeaderView<'_>) -> Option<u64> {
         let ttl_ms = millis(self.ttl);
         view.backlog.changes(id).fold(self.bound_ms, |bound_ms, change| {
             let LeaseChange::Extend { index, stamp_ms } = change else { return bound_ms };
-            let counts = bound_ms.is_none_or(|bound_ms| {
-                index <= view.commit || view.level >= Level::FOUR && stamp_ms + ttl_ms <= bound_ms
-            });
+            let counts = bound_ms
+                .is_none_or(|bound_ms| index <= view.commit || stamp_ms + ttl_ms <= bound_ms);
             if counts { Some(bound_from(stamp_ms, ttl_ms)) } else { bound_ms }
         })
     }
@@ -202,7 +198,7 @@ impl LeaseKeeper {
     }
 
     /// Restarts the TTL of every lease, within its bound.
-    pub(crate) fn lead(&mut self, leadership: Leadership, level: Level) {
+    pub(crate) fn lead(&mut self, leadership: Leadership) {
         self.stop_leading();
         self.is_leader = true;
         for (id, lease) in &mut self.leases {
@@ -210,16 +206,10 @@ impl LeaseKeeper {
             lease.due_at = lease.expires_at(leadership);
             self.due.insert((lease.due_at, *id));
         }
-        self.on_level(leadership.began_at, level);
-    }
-
-    /// Schedules a first bound for the leases from before level 2.
-    pub(crate) fn on_level(&mut self, now: Micros, level: Level) {
-        if self.is_leader && level >= Level::TWO {
-            let unbounded = self.leases.iter().filter(|(_id, lease)| lease.bound_ms.is_none());
-            self.to_extend.extend(unbounded.map(|(id, _lease)| *id));
-            self.extend_at = (!self.to_extend.is_empty()).then_some(now);
-        }
+        // The leases that release 0.1.0 granted have no bound yet.
+        let unbounded = self.leases.iter().filter(|(_id, lease)| lease.bound_ms.is_none());
+        self.to_extend.extend(unbounded.map(|(id, _lease)| *id));
+        self.extend_at = (!self.to_extend.is_empty()).then_some(leadership.began_at);
     }
 
     pub(crate) fn stop_leading(&mut self) {
@@ -260,7 +250,7 @@ impl LeaseKeeper {
             let is_near = lease.logged_bound_ms(*id, view.backlog).is_none_or(|bound_ms| {
                 view.leadership.when(bound_ms) < view.now.after(2 * lease.ttl)
             });
-            if is_near && may_extend && view.level >= Level::TWO {
+            if is_near && may_extend {
                 self.to_extend.insert(*id);
                 self.extend_at.get_or_insert(view.now.after(EXTEND_AFTER));
             }
@@ -380,13 +370,7 @@ mod tests {
     }
 
     fn at(seconds: u64, backlog: &Backlog) -> LeaderView<'_> {
-        LeaderView {
-            now: second(seconds),
-            leadership: LEADERSHIP,
-            commit: APPLIED,
-            level: Level::FOUR,
-            backlog,
-        }
+        LeaderView { now: second(seconds), leadership: LEADERSHIP, commit: APPLIED, backlog }
     }
 
     /// Returns a leader with lease 1, whose TTL is two seconds.
@@ -394,7 +378,7 @@ mod tests {
         let mut keeper = LeaseKeeper::default();
         keeper.learn(second(0), LeaseNews::All(vec![(1, 2_000)]));
         keeper.learn(second(0), LeaseNews::Bounds(vec![(1, bound_ms)]));
-        keeper.lead(LEADERSHIP, Level::FOUR);
+        keeper.lead(LEADERSHIP);
         keeper.logged(APPLIED);
         keeper
     }
@@ -498,7 +482,7 @@ mod tests {
     fn a_leader_that_learns_of_bounds_late_logs_its_time_first() {
         let (mut keeper, empty) = (LeaseKeeper::default(), Backlog::default());
         keeper.learn(second(0), LeaseNews::All(vec![(1, 2_000)]));
-        keeper.lead(LEADERSHIP, Level::ONE);
+        keeper.lead(LEADERSHIP);
         assert!(!keeper.wants_time());
         keeper.learn(second(10), LeaseNews::Bounds(vec![(1, 20_000)]));
         assert!(keeper.wants_time());
@@ -506,6 +490,14 @@ mod tests {
         assert_eq!(keeper.take_expired(&at(90, &empty), APPLIED), [0; 0]);
         keeper.logged(APPLIED);
         assert_eq!(keeper.take_expired(&at(90, &empty), APPLIED), [1]);
+    }
+
+    #[test]
+    fn a_lease_of_release_0_1_0_gets_a_bound() {
+        let mut keeper = LeaseKeeper::default();
+        keeper.learn(second(0), LeaseNews::All(vec![(1, 2_000)]));
+        keeper.lead(LEADERSHIP);
+        assert_eq!(keeper.take_extended(LEADERSHIP.began_at), [1]);
     }
 
     #[test]
@@ -521,16 +513,12 @@ mod tests {
     }
 
     #[test]
-    fn an_uncommitted_extension_counts_only_if_it_was_timely_and_at_level_4() {
+    fn an_uncommitted_extension_counts_only_if_it_was_timely() {
         let keeper = leader(15_000);
         let promise = |view| keeper.promise(&view, 1, (second(14), APPLIED));
         let [timely, late] =
             [13_000, 13_001].map(|ms| backlog_of(&command::extend_leases(&[1]), ms));
         assert_eq!(promise(at(14, &timely)), Promise::Ttl(2_000));
-        assert_eq!(
-            promise(LeaderView { level: Level::THREE, ..at(14, &timely) }),
-            Promise::Undecided
-        );
         assert_eq!(promise(at(14, &late)), Promise::Undecided);
         assert_eq!(
             promise(LeaderView { commit: APPLIED.next(), ..at(14, &late) }),

@@ -38,7 +38,7 @@ use std::{sync::Arc, time::Duration};
 use kv_state::{
     StateReader, command,
     jobs::{Applied, ApplyDone, ApplyJob},
-    level::{self, Level},
+    level::Level,
 };
 use kv_types::{AdminResponse, Fault, Outcome, Overload, Response};
 use raft_core::{
@@ -182,7 +182,7 @@ impl<W> Consensus<W> {
             lease_requests: LeaseRequests::new(),
             levels: Levels {
                 newest: parts.newest_level,
-                at_start: parts.level,
+                baseline_logged_in: None,
                 raises: Vec::new(),
             },
             disk: Disk::new(parts.persist_stall),
@@ -294,7 +294,6 @@ impl<W> Consensus<W> {
 
     fn on_applied(&mut self, now: Micros, applied: Applied) {
         if applied.level != self.applied.level {
-            self.leases.on_level(now, applied.level);
             upgrade::adopt_level(&mut self.raft, applied.level);
         }
         self.applied = applied;
@@ -414,10 +413,8 @@ impl<W> Consensus<W> {
         } else if self.leads_without_state() {
             Some(self.overloaded(Overload::Recovery))
         } else {
-            match command::validate(proposal.command.clone()) {
-                Ok(level) => level::check(self.node_id.get(), level, self.applied.level).err(),
-                Err(error) => Some(Fault::BadInput { reason: error.to_string() }),
-            }
+            let invalid = command::validate(proposal.command.clone()).err();
+            invalid.map(|error| Fault::BadInput { reason: error.to_string() })
         };
         match refusal {
             Some(error) => self.rejected.push((proposal.waiter, error)),

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use kv_state::{adds_data, command};
 use raft_core::{Input, Micros, RoleKind, Status, Ticket};
 
@@ -69,6 +69,7 @@ impl<W> Consensus<W> {
 
     /// Stamps the queued proposals and passes them to the core in batches.
     pub(super) fn propose_queued(&mut self, now: Micros) {
+        self.log_baseline(now);
         let internal = self.take_internal_commands(now);
         if internal.is_empty() && self.lingers(now) {
             return;
@@ -78,15 +79,10 @@ impl<W> Consensus<W> {
             return;
         }
         self.reject_queued_if_full();
-        let stamp_ms = self.clock.stamp(now).unwrap_or_else(|| self.logged_time_ms());
+        let stamp_ms = self.stamp_ms(now);
         for (command, waiter) in self.take_clock_command(now, stamp_ms).into_iter().chain(internal)
         {
-            let mut body = BytesMut::new();
-            command::stamp_into(stamp_ms, &command, &mut body);
-            let ticket = self.ticket();
-            let waiter = waiter.map(|waiter| (false, waiter)).into_iter().collect();
-            self.proposals.submitted.push_back((ticket, waiter));
-            self.raft.step(now, Input::Propose { ticket, commands: vec![body.freeze()] });
+            self.propose_internal(now, stamp_ms, [command], waiter);
         }
         let mut queued = std::mem::take(&mut self.proposals.queued);
         let mut rest = queued.drain(..);
@@ -112,6 +108,30 @@ impl<W> Consensus<W> {
         }
         drop(rest);
         self.proposals.queued = queued;
+    }
+
+    /// Returns the cluster time for new commands.
+    pub(super) fn stamp_ms(&mut self, now: Micros) -> u64 {
+        self.clock.stamp(now).unwrap_or_else(|| self.logged_time_ms())
+    }
+
+    /// Passes commands of this node's own to the core, as one batch. The waiter belongs to the first.
+    pub(super) fn propose_internal(
+        &mut self,
+        now: Micros,
+        stamp_ms: u64,
+        commands: impl IntoIterator<Item = Bytes>,
+        waiter: Option<W>,
+    ) {
+        let stamp = |command: Bytes| {
+            let mut body = BytesMut::new();
+            command::stamp_into(stamp_ms, &command, &mut body);
+            body.freeze()
+        };
+        let (ticket, commands) = (self.ticket(), commands.into_iter().map(stamp).collect());
+        let waiters = waiter.map(|waiter| (false, waiter)).into_iter().collect();
+        self.proposals.submitted.push_back((ticket, waiters));
+        self.raft.step(now, Input::Propose { ticket, commands });
     }
 
     /// Rejects the queued proposals that add data, if the store is full.

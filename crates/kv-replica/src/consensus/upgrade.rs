@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use kv_state::level::Level;
+use kv_state::{command, level::Level};
 use kv_types::Fault;
-use raft_core::{NodeId, Raft, RoleKind};
+use raft_core::{Micros, NodeId, Raft, RoleKind, Status, Term};
 
 use super::Consensus;
 use crate::membership::levels::{PeerProgram, steps};
@@ -21,8 +21,8 @@ pub(super) fn adopt_level(raft: &mut Raft, level: Level) {
 pub(super) struct Levels<W> {
     /// The highest that it supports.
     pub(super) newest: Level,
-    /// The level at startup, which the state machine may still be replaying its way up to.
-    pub(super) at_start: Level,
+    /// The last term in which it has logged the steps to the baseline.
+    pub(super) baseline_logged_in: Option<Term>,
     /// The requests to raise it, until the next flush.
     pub(super) raises: Vec<Raise<W>>,
 }
@@ -36,6 +36,29 @@ pub(super) struct Raise<W> {
 }
 
 impl<W> Consensus<W> {
+    /// Logs the steps to [`Level::BASELINE`] as a leader's first commands, so that all others take effect at that level.
+    ///
+    /// An earlier leader may have logged them already. A second copy has no effect.
+    pub(super) fn log_baseline(&mut self, now: Micros) {
+        if self.applied.level >= Level::BASELINE {
+            return;
+        }
+        // The core may have won an election since the last flush.
+        let Status { role, ballot, last, .. } = self.raft.status();
+        if role != RoleKind::Leader
+            || self.levels.baseline_logged_in == Some(ballot.term)
+            || self.raft.is_state_lost()
+        {
+            return;
+        }
+        let stamp_ms = self.stamp_ms(now);
+        let steps = self.applied.level.steps_to(Level::BASELINE).map(command::raise_level);
+        self.propose_internal(now, stamp_ms, steps, None);
+        if self.raft.status().last != last {
+            self.levels.baseline_logged_in = Some(ballot.term);
+        }
+    }
+
     /// Returns the levels to log now, in order, and rejects the requests for a level that some member does not support.
     /// The last level of a request carries its waiter.
     pub(super) fn take_level_raises(&mut self) -> Vec<(Level, Option<W>)> {

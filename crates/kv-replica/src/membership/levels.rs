@@ -30,7 +30,6 @@ pub(crate) fn steps(
 ) -> Result<(Vec<Level>, Level), String> {
     let (this, newest) = own;
     let Some(target) = Level::new(to) else { return Err("there is no level 0".to_owned()) };
-    // Do not log a redundant command: older releases cannot decode it.
     if target <= in_force {
         return Err(format!("the cluster is at level {in_force} already"));
     }
@@ -42,8 +41,6 @@ pub(crate) fn steps(
     }
     for id in membership.nodes().keys().filter(|id| **id != this) {
         match programs.get(id) {
-            // Only releases that support level 4 can bootstrap a cluster with attributes.
-            None if target <= Level::FOUR && membership.attributes().contains_key(id) => {}
             None => {
                 return Err(format!(
                     "node {id} is not connected: start it, or remove it from the cluster with `kvctl members remove {id}`"
@@ -60,8 +57,7 @@ pub(crate) fn steps(
             Some(_) => {}
         }
     }
-    let above = std::iter::successors(Some(in_force.next()), |level| Some(level.next()));
-    Ok((above.take_while(|level| *level < target).collect(), target))
+    Ok((in_force.steps_to(target).filter(|level| *level < target).collect(), target))
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_state::{command, level::Level};
+use kv_state::command;
 use kv_types::{AdminRequest, Fault, Outcome, Overload};
 use raft_core::NodeId;
 
@@ -42,8 +42,6 @@ pub enum RequestKind<'a> {
 pub struct Attempt<'a> {
     /// The node that took the request.
     pub node: NodeId,
-    /// The feature level that it has applied.
-    pub level: Level,
     /// The request.
     pub kind: RequestKind<'a>,
     /// Whether the node retries, and owns the session, on behalf of a client that cannot.
@@ -105,10 +103,8 @@ impl Retries {
                 return Some(Decision::Retry { redirect: redirect.and_then(NodeId::new) });
             }
             (Fault::NoLeader { .. }, _) => true,
-            // The leader has yet to apply a level that this node has applied.
-            (Fault::Unsupported { .. }, RequestKind::Write(command)) => {
-                command::validate(command.clone()).is_ok_and(|needed| needed <= attempt.level)
-            }
+            // The leader runs release 0.7.0, and this node has asked it to raise the feature level.
+            (Fault::Unsupported { .. }, RequestKind::Write(_)) => true,
             _ if !attempt.server_retries => false,
             (
                 Fault::Overloaded { .. } | Fault::Saturated { .. } | Fault::TooStale { .. },
@@ -185,7 +181,7 @@ mod tests {
 
     fn attempt(command: &Bytes) -> Attempt<'_> {
         let (node, kind) = (NodeId::new(1).unwrap(), RequestKind::Write(command));
-        Attempt { node, level: Level::THREE, kind, server_retries: true, has_time: true }
+        Attempt { node, kind, server_retries: true, has_time: true }
     }
 
     fn first(attempt: &Attempt<'_>, error: Fault) -> Decision {
@@ -209,12 +205,12 @@ mod tests {
     }
 
     #[test]
-    fn a_write_waits_for_the_leader_to_reach_the_local_level() {
+    fn a_write_waits_for_the_leader_to_reach_the_baseline() {
         let error = Fault::Unsupported { node: 2, reason: String::new(), advice: String::new() };
         let command = write(None);
         assert_eq!(first(&attempt(&command), error.clone()), RETRY);
-        let older = Attempt { level: Level::ONE, ..attempt(&command) };
-        assert_eq!(first(&older, error.clone()), Decision::Respond(Err(error)));
+        let late = Attempt { has_time: false, ..attempt(&command) };
+        assert_eq!(first(&late, error.clone()), Decision::Respond(Err(error)));
     }
 
     #[test]

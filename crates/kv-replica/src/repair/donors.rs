@@ -8,21 +8,19 @@ use lsm_store::{
 };
 use raft_core::{Entry, LogIndex, LogPos, NodeId, codec};
 
-use crate::repair::{LOG_TARGET, NoResponse, RepairPeers};
+use crate::repair::{LOG_TARGET, RepairPeers};
 
 /// The other members, during one round.
 pub(super) struct Donors<'a> {
     peers: &'a mut dyn RepairPeers,
     /// The members that have responded to every request so far. The one that last had data is first.
     candidates: Vec<NodeId>,
-    /// The members that can only send snapshots.
-    older: Vec<NodeId>,
     fetched_bytes: usize,
 }
 
 impl<'a> Donors<'a> {
     pub(super) fn new(peers: &'a mut dyn RepairPeers, members: &[NodeId]) -> Self {
-        Self { peers, candidates: members.to_vec(), older: Vec::new(), fetched_bytes: 0 }
+        Self { peers, candidates: members.to_vec(), fetched_bytes: 0 }
     }
 
     /// Returns the size of the rows that were received.
@@ -45,7 +43,7 @@ impl<'a> Donors<'a> {
             matches!(response, RepairResponse::Status { applied, is_intact: true } if applied >= index)
                 .then_some(())
         });
-        found.and(self.candidates.first()).or(self.older.first()).copied()
+        found.and(self.candidates.first()).copied()
     }
 
     /// Returns the first response that `accept` takes.
@@ -65,14 +63,13 @@ impl<'a> Donors<'a> {
 
     fn request(&mut self, peer: NodeId, request: RepairRequest) -> Option<RepairResponse> {
         match self.peers.request(peer, request) {
-            Ok(RepairResponse::Unavailable { reason }) => {
+            Some(RepairResponse::Unavailable { reason }) => {
                 tracing::debug!(target: LOG_TARGET, %peer, reason, "a member cannot help");
                 None
             }
-            Ok(response) => Some(response),
-            Err(cause) => {
+            Some(response) => Some(response),
+            None => {
                 self.candidates.retain(|it| *it != peer);
-                self.older.extend((cause == NoResponse::Unsupported).then_some(peer));
                 None
             }
         }

@@ -43,21 +43,9 @@ const ROUNDS_MAX: u32 = 4;
 
 /// The connections to the other members.
 pub trait RepairPeers {
-    /// Sends a request to a member's [`RepairSource`], and waits for the response.
-    ///
-    /// # Errors
-    /// See [`NoResponse`].
-    fn request(&mut self, to: NodeId, request: RepairRequest)
-    -> Result<RepairResponse, NoResponse>;
-}
-
-/// The reason why a member has not responded.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum NoResponse {
-    /// It is down, or the request was lost.
-    Unreachable,
-    /// It runs a release before 0.5.0, which can only send snapshots.
-    Unsupported,
+    /// Sends a request to a member's [`RepairSource`], and waits for the response. Returns `None` if it is down, or
+    /// the request was lost.
+    fn request(&mut self, to: NodeId, request: RepairRequest) -> Option<RepairResponse>;
 }
 
 /// The state of consensus that a round of repair depends on.

@@ -71,8 +71,6 @@ pub struct CallResponse {
 pub enum CallOutcome {
     /// The peer has responded.
     Responded(CallResponse),
-    /// The peer is connected, but its release keeps no marks.
-    Unsupported,
     /// The peer cannot be reached.
     Failed,
 }
@@ -322,13 +320,8 @@ impl RollCall {
                     mark.and_then(|it| self.check(now, consensus, peer, it, was_outdated));
                 let own = consensus.core().status();
                 (callee.has_responded, callee.is_ahead) = (true, standing.last > own.last);
-                self.witness.on_response(&own, peer, Some(&standing));
-                self.survey.record(peer, Some(standing));
-            }
-            CallOutcome::Unsupported => {
-                callee.has_responded = true;
-                self.witness.on_response(&consensus.core().status(), peer, None);
-                self.survey.record(peer, None);
+                self.witness.on_response(&own, peer, &standing);
+                self.survey.record(peer, standing);
             }
             CallOutcome::Failed => self.witness.on_failure(peer),
         }
@@ -342,7 +335,7 @@ impl RollCall {
             let own = Standing::of(&status);
             let bounds = self.survey.bounds(self.id, &own, self.moved_on_at.is_some());
             if let Some((term, last)) = bounds.filter(|_| is_shown) {
-                consensus.core_mut().bound_rollback(now, term, last);
+                consensus.core_mut().bound_rollback(now, term, Some(last));
                 (self.moved_on_at, self.detected_in) = (None, None);
                 self.forget_unchecked();
             }

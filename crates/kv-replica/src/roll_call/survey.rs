@@ -32,12 +32,12 @@ impl Standing {
     }
 }
 
-/// The latest report of each peer. It is `None` for a release that cannot report.
+/// The latest report of each peer.
 #[derive(Debug, Default)]
-pub(super) struct Survey(BTreeMap<NodeId, Option<Standing>>);
+pub(super) struct Survey(BTreeMap<NodeId, Standing>);
 
 impl Survey {
-    pub(super) fn record(&mut self, peer: NodeId, standing: Option<Standing>) {
+    pub(super) fn record(&mut self, peer: NodeId, standing: Standing) {
         self.0.insert(peer, standing);
     }
 
@@ -48,12 +48,11 @@ impl Survey {
         id: NodeId,
         own: &Standing,
         has_moved_on: bool,
-    ) -> Option<(Term, Option<LogPos>)> {
-        let all = || self.0.values().flatten().chain([own]);
+    ) -> Option<(Term, LogPos)> {
+        let all = || self.0.values().chain([own]);
         // The node's own membership may be as outdated as its log.
         let sets = &all().filter(|it| !it.voters.is_empty()).max_by_key(|it| it.last)?.voters;
-        let is_rolled_back =
-            |voter: &NodeId| self.0.get(voter).into_iter().flatten().any(|it| it.is_rolled_back);
+        let is_rolled_back = |voter: &NodeId| self.0.get(voter).is_some_and(|it| it.is_rolled_back);
         let is_intact = |voter: &&NodeId| self.0.contains_key(voter) && !is_rolled_back(voter);
         let is_covered = |set: &BTreeSet<NodeId>| {
             let has_intact_majority = 2 * set.iter().filter(is_intact).count() > set.len();
@@ -65,10 +64,9 @@ impl Survey {
         }
         let last_of = |voter: &NodeId| match *voter == id {
             true => Some(own.last),
-            false => Some(self.0.get(voter)?.as_ref()?.last),
+            false => Some(self.0.get(voter)?.last),
         };
-        let ends: Option<Vec<LogPos>> = sets.iter().flatten().map(last_of).collect();
-        Some((all().map(|it| it.term).max()?, ends.and_then(|ends| ends.into_iter().max())))
+        Some((all().map(|it| it.term).max()?, sets.iter().flatten().filter_map(last_of).max()?))
     }
 }
 
@@ -89,30 +87,29 @@ mod tests {
     }
 
     /// Returns the bounds of node 1, an image from a cluster of three, given the reports of the nodes from 2 on.
-    fn bounds(reports: &[Option<Standing>]) -> Option<(u64, Option<u64>)> {
+    fn bounds(reports: &[Standing]) -> Option<(u64, u64)> {
         let survey = Survey((2..).map(node).zip(reports.iter().cloned()).collect());
         let (term, last) = survey.bounds(node(1), &standing(1, 3), false)?;
-        Some((term.0, last.map(|it| it.index.0)))
+        Some((term.0, last.index.0))
     }
 
     #[test]
     fn bounds_need_all_voters() {
-        let of = |at, voters| Some(standing(at, voters));
+        let of = standing;
         assert_eq!(bounds(&[of(4, 3)]), None);
-        assert_eq!(bounds(&[of(4, 3), of(6, 3)]), Some((6, Some(6))));
-        assert_eq!(bounds(&[of(4, 3), None]), Some((4, None)), "an older release");
+        assert_eq!(bounds(&[of(4, 3), of(6, 3)]), Some((6, 6)));
         assert_eq!(bounds(&[of(4, 3), of(6, 5)]), None, "the cluster has grown");
         assert_eq!(bounds(&[of(4, 3), of(6, 5), of(5, 5)]), None, "the fifth may be a candidate");
-        let image = Some(Standing { is_rolled_back: true, ..standing(2, 5) });
+        let image = Standing { is_rolled_back: true, ..standing(2, 5) };
         assert_eq!(bounds(&[image.clone(), of(6, 5), of(5, 5)]), None, "another image");
-        assert_eq!(bounds(&[image, of(6, 5), of(5, 5), of(7, 5)]), Some((7, Some(7))));
+        assert_eq!(bounds(&[image, of(6, 5), of(5, 5), of(7, 5)]), Some((7, 7)));
     }
 
     #[test]
     fn image_that_has_moved_on_needs_an_intact_majority() {
         for (is_rolled_back, expected) in [(false, true), (true, false)] {
             let other = Standing { is_rolled_back, ..standing(2, 3) };
-            let survey = Survey([(node(2), Some(other)), (node(3), Some(standing(2, 3)))].into());
+            let survey = Survey([(node(2), other), (node(3), standing(2, 3))].into());
             assert_eq!(survey.bounds(node(1), &standing(2, 3), true).is_some(), expected);
         }
     }

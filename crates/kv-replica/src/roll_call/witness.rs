@@ -47,14 +47,12 @@ struct Peer {
     /// The committed index in its last call.
     committed: LogIndex,
     is_unreachable: bool,
-    /// Its release makes no calls.
-    is_exempt: bool,
     is_outdated: bool,
 }
 
 impl Peer {
     fn is_trusted(&self, now: Micros) -> bool {
-        self.is_exempt || now < self.trusted_until
+        now < self.trusted_until
     }
 }
 
@@ -102,27 +100,20 @@ impl Witness {
         is_checked: bool,
     ) {
         let peer = self.peers.entry(id).or_default();
-        (peer.committed, peer.is_unreachable, peer.is_exempt) = (committed, false, false);
+        (peer.committed, peer.is_unreachable) = (committed, false);
         peer.trusted_until = if is_checked { now.after(TRUST) } else { now };
         peer.ignored_since = peer.ignored_since.filter(|_| !is_checked);
     }
 
-    /// Records the response of a peer, which has no standing if its release makes no calls.
-    pub(super) fn on_response(
-        &mut self,
-        own: &Status<'_>,
-        id: NodeId,
-        standing: Option<&Standing>,
-    ) {
+    /// Records the response of a peer.
+    pub(super) fn on_response(&mut self, own: &Status<'_>, id: NodeId, standing: &Standing) {
         let peer = self.peers.entry(id).or_default();
-        let image = standing.filter(|it| it.is_rolled_back);
-        (peer.is_unreachable, peer.is_exempt) = (false, standing.is_none());
-        peer.is_outdated = image.is_some();
+        (peer.is_unreachable, peer.is_outdated) = (false, standing.is_rolled_back);
         // An image that has only voted threatens no entry that is known to be committed, since a conflict would halt this node.
         let has_tail = own.commit < own.last.index;
-        let is_beyond = |it: &Standing| it.last > own.last || has_tail && it.term > own.last.term;
+        let is_beyond = standing.last > own.last || has_tail && standing.term > own.last.term;
         self.is_image &= own.quarantine.is_some();
-        if !self.is_image && image.is_some_and(is_beyond) {
+        if !self.is_image && standing.is_rolled_back && is_beyond {
             self.doubt(own, id);
         }
     }

@@ -10,7 +10,7 @@
 //! 2. The rest of its log is copied whether or not it is known to be committed, since it holds every acknowledged write
 //!    that reached this node. Writes that did not reach it are lost.
 //! 3. The new cluster has a new id, so that it rejects nodes of the old one. It never reuses a node id.
-//! 4. From feature level 5 on, it starts an incarnation, so that it does not reuse the revisions of the writes that are lost.
+//! 4. It starts an incarnation, so that it does not reuse the revisions of the writes that are lost.
 //!    Those may have taken or released locks, so the existing leases cannot be renewed.
 
 use std::{
@@ -204,20 +204,12 @@ pub(crate) fn recover_with(
         }
     };
     let (recovery, _membership, mut new) = copy_node(vfs, (from, engine), &staging, seed)?;
-    if new.applier.applied().level >= Level::FIVE {
-        let Recovery { node_id, cluster_id, .. } = recovery;
-        begin_incarnation(&mut new, xxh3_64(&cluster_id.to_le_bytes()), now)?;
-        drop(new);
-        new = open_replica(
-            vfs,
-            (&staging, Engine::Intact),
-            node_id,
-            cluster_id,
-            Membership::unknown(),
-            seed,
-        )?;
-    }
+    let Recovery { node_id, cluster_id, .. } = recovery;
+    begin_incarnation(&mut new, xxh3_64(&cluster_id.to_le_bytes()), now)?;
     drop(new);
+    // Opening the directory applies the new entries.
+    let copy = (staging.as_path(), Engine::Intact);
+    drop(open_replica(vfs, copy, node_id, cluster_id, Membership::unknown(), seed)?);
     if exists {
         move_content(&**vfs, &staging, to)?;
     } else {
@@ -478,18 +470,22 @@ pub(crate) fn incarnation_entries(
     let fence = if leases == Leases::End { fence(new) } else { Vec::new() };
     // A millisecond separates the fence from all later leases.
     let fence = fence.into_iter().map(|command| (applied.cluster_time_ms, command));
-    let commands = fence.chain([(applied.cluster_time_ms + 1, begin)]);
-    let entry = |((stamp_ms, command), index): ((u64, Bytes), u64)| {
+    let steps = applied.level.steps_to(Level::BASELINE).map(command::raise_level);
+    let mut commands: Vec<_> = steps.map(|command| (applied.cluster_time_ms, command)).collect();
+    for (stamp_ms, command) in fence.chain([(applied.cluster_time_ms + 1, begin)]) {
         let command = command::sign(&command, Author { user: SUPERUSER, epoch: 0 });
         command::validate(command.clone()).map_err(copy_failed)?;
+        commands.push((stamp_ms, command));
+    }
+    let entry = |((stamp_ms, command), index): ((u64, Bytes), u64)| {
         let mut body = BytesMut::new();
         command::stamp_into(stamp_ms, &command, &mut body);
-        Ok(Entry {
+        Entry {
             pos: LogPos { index: LogIndex(index), ..after },
             body: Body::Command(body.freeze()),
-        })
+        }
     };
-    commands.zip(after.index.0 + 1..).map(entry).collect()
+    Ok(commands.into_iter().zip(after.index.0 + 1..).map(entry).collect())
 }
 
 /// Returns the commands that replace the [`LEASE_FENCE`] with one that outlasts all other leases, if there are any.

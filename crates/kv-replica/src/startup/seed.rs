@@ -34,6 +34,7 @@ pub const SEED_VERSION: &str = "v1-";
 
 const STAGING_DIR: &str = "converting";
 const TERM: Term = Term(1);
+/// Part of the seed's format: all members must convert a database to the same log, whatever their release.
 const LEVEL: Level = Level::FIVE;
 /// The approximate size of one command. A revision is never divided.
 const BATCH_BYTES: usize = 64 << 10;
@@ -193,8 +194,8 @@ struct Seeder<'a> {
 
 impl Seeder<'_> {
     fn apply_all(&mut self, log: &dyn ChangeLog) -> io::Result<()> {
-        while self.applier.applied().level < LEVEL {
-            self.apply(&command::raise_level(self.applier.applied().level.next()))?;
+        for level in self.applier.applied().level.steps_to(LEVEL) {
+            self.apply(&command::raise_level(level))?;
         }
         for (lease, ttl_ms) in [(LEASE_HOLD, HOLD_TTL_MS)].into_iter().chain(leases(log)) {
             self.write(WriteOperation::GrantLeaseAs { lease, ttl_ms })?;

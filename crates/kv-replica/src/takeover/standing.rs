@@ -2,7 +2,6 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
-use kv_state::level::Level;
 use kv_types::takeover::DataReport;
 use raft_core::{LogIndex, LogPos, NodeId, Quarantine, RoleKind, Term};
 use serde::{Deserialize, Serialize};
@@ -66,7 +65,6 @@ impl Standing {
         let unfitness = [
             (!core.membership.contains(core.id), "is not a member according to its own log"),
             (status.space.is_some(), "has a full disk"),
-            (applied.level < Level::FIVE, "is below feature level 5"),
         ];
         let known = core.membership.nodes().values().filter_map(|it| it.storage_id);
         let voters = voter_sets(core.membership);

@@ -11,9 +11,9 @@ use std::{
 
 use bytes::Bytes;
 use kv_replica::{
-    HistoryConfig, InForce, NoResponse, OpenError, OpenOptions, Outputs, Parts, Proposal,
-    RepairPeers, RepairSource, Repairer, ReplicaConfig, ReplicaFailure, ReplicaInput,
-    ReplicaStatus, SnapshotNews, StorageConfig, snapshot::SnapshotQuestion,
+    HistoryConfig, InForce, OpenError, OpenOptions, Outputs, Parts, Proposal, RepairPeers,
+    RepairSource, Repairer, ReplicaConfig, ReplicaFailure, ReplicaInput, ReplicaStatus,
+    SnapshotNews, StorageConfig, snapshot::SnapshotQuestion,
 };
 use kv_state::{command, identity, jobs::ApplyJob, level::Level, limits::Limits};
 use kv_types::{
@@ -515,12 +515,8 @@ impl Cluster {
 struct Peers(BTreeMap<u64, RepairSource>);
 
 impl RepairPeers for Peers {
-    fn request(
-        &mut self,
-        to: NodeId,
-        request: RepairRequest,
-    ) -> Result<RepairResponse, NoResponse> {
-        Ok(self.0.get(&to.get()).ok_or(NoResponse::Unreachable)?.serve(request))
+    fn request(&mut self, to: NodeId, request: RepairRequest) -> Option<RepairResponse> {
+        Some(self.0.get(&to.get())?.serve(request))
     }
 }
 

@@ -37,26 +37,20 @@ fn change_leader(cluster: &mut Cluster) {
 
 /// Each leader's term is shorter than the TTL.
 #[test]
-fn lease_expires_despite_leader_changes_from_level_2() {
-    for (level, ends) in [(1, false), (2, true)] {
-        let mut cluster = Cluster::new(3, 5);
-        if level > 1 {
-            cluster.raise(level).unwrap();
-        }
-        let lease = grant(&mut cluster);
-        // Run well past the TTL, allowing for the time without a leader.
-        for _ in 0..10 {
-            cluster.run(TTL_MS * 3 / 5);
-            change_leader(&mut cluster);
-        }
-        assert_eq!(!keep_alive(&mut cluster, lease), ends, "at level {level}");
+fn lease_expires_despite_leader_changes() {
+    let mut cluster = Cluster::new(3, 5);
+    let lease = grant(&mut cluster);
+    // Run well past the TTL, allowing for the time without a leader.
+    for _ in 0..10 {
+        cluster.run(TTL_MS * 3 / 5);
+        change_leader(&mut cluster);
     }
+    assert!(!keep_alive(&mut cluster, lease));
 }
 
 #[test]
 fn renewed_lease_survives_leader_changes() {
     let mut cluster = Cluster::new(3, 6);
-    cluster.raise(2).unwrap();
     let lease = grant(&mut cluster);
     for turn in 0..40 {
         cluster.run(TTL_MS / 3);
@@ -81,27 +75,9 @@ fn restart_repeatedly(cluster: &mut Cluster) {
 #[test]
 fn abandoned_lease_expires_across_restarts() {
     let mut cluster = Cluster::new(1, 7);
-    cluster.raise(2).unwrap();
     let lease = grant(&mut cluster);
     restart_repeatedly(&mut cluster);
     assert!(!keep_alive(&mut cluster, lease));
-}
-
-#[test]
-fn level_1_lease_expires_after_upgrade() {
-    let mut cluster = Cluster::new(1, 7);
-    let lease = grant(&mut cluster);
-    cluster.raise(2).unwrap();
-    restart_repeatedly(&mut cluster);
-    assert!(!keep_alive(&mut cluster, lease));
-}
-
-fn at_level(nodes: u64, level: u16) -> Cluster {
-    let mut cluster = Cluster::new(nodes, 8);
-    if level > 1 {
-        cluster.raise(level).unwrap();
-    }
-    cluster
 }
 
 fn stall_apply(cluster: &mut Cluster, stalls: bool) {
@@ -130,8 +106,8 @@ fn renew_for_six_ttls(cluster: &mut Cluster, lease: u64) {
 
 #[test]
 fn renewals_succeed_while_no_node_applies() {
-    for (nodes, level) in [(1, 1), (1, 4), (3, 3), (3, 4)] {
-        let mut cluster = at_level(nodes, level);
+    for nodes in [1, 3] {
+        let mut cluster = Cluster::new(nodes, 8);
         let (lease, abandoned) = (grant(&mut cluster), grant(&mut cluster));
         cluster.run(100);
         stall_apply(&mut cluster, true);
@@ -141,16 +117,16 @@ fn renewals_succeed_while_no_node_applies() {
             change_leader(&mut cluster);
             renew_for_six_ttls(&mut cluster, lease);
         }
-        assert!(!keep_alive(&mut cluster, abandoned), "{nodes} nodes, level {level}");
+        assert!(!keep_alive(&mut cluster, abandoned), "{nodes} nodes");
         stall_apply(&mut cluster, false);
         cluster.run(100);
-        assert!(keep_alive(&mut cluster, lease), "{nodes} nodes, level {level}");
+        assert!(keep_alive(&mut cluster, lease), "{nodes} nodes");
     }
 }
 
 #[test]
 fn renewals_during_log_stall_survive_crash() {
-    let mut cluster = at_level(1, 4);
+    let mut cluster = Cluster::new(1, 8);
     let lease = grant(&mut cluster);
     stall_logs(&mut cluster, true);
     renew_for_six_ttls(&mut cluster, lease);
@@ -163,14 +139,14 @@ fn renewals_during_log_stall_survive_crash() {
 
 #[test]
 fn pending_renewal_prevents_expiry() {
-    let mut cluster = at_level(1, 3);
+    let mut cluster = Cluster::new(1, 8);
     let lease = grant(&mut cluster);
     stall_logs(&mut cluster, true);
-    // Below level 4, the renewal that reaches past the bound waits for its extension to commit.
+    // Renewals at the last moment make the extension late, so the one that reaches past the bound waits for it to commit.
     let delayed = (0..10).find_map(|_| {
         let waiter = cluster.token();
         cluster.input(1, ReplicaInput::KeepAlive { leases: Some(vec![lease]), waiter });
-        cluster.run(TTL_MS / 2);
+        cluster.run(TTL_MS - 20);
         (!cluster.responses.contains_key(&waiter)).then_some(waiter)
     });
     cluster.run(5 * TTL_MS);
@@ -182,7 +158,7 @@ fn pending_renewal_prevents_expiry() {
 
 #[test]
 fn lagging_successor_respects_grants_and_revocations() {
-    let mut cluster = at_level(3, 4);
+    let mut cluster = Cluster::new(3, 8);
     let (revoked, first) = (grant(&mut cluster), cluster.await_leader());
     cluster.run(100);
     stall_apply(&mut cluster, true);
@@ -204,25 +180,23 @@ fn lagging_successor_respects_grants_and_revocations() {
 
 #[test]
 fn late_expiry_spares_reused_lease_id() {
-    for level in [3, 4] {
-        for (revokes, elects) in [(false, false), (true, false), (false, true), (true, true)] {
-            let mut cluster = at_level(3, level);
-            let lease = grant(&mut cluster);
-            cluster.run(100);
-            stall_apply(&mut cluster, true);
-            match revokes {
-                true => propose(&mut cluster, WriteOperation::RevokeLease { lease }),
-                false => cluster.run(TTL_MS),
-            }
-            propose(&mut cluster, WriteOperation::GrantLeaseAs { lease, ttl_ms: TTL_MS });
-            if elects {
-                change_leader(&mut cluster);
-            }
-            cluster.run(TTL_MS + 100);
-            stall_apply(&mut cluster, false);
-            cluster.run(100);
-            let is_alive = keep_alive(&mut cluster, lease);
-            assert!(is_alive, "level {level}, revokes: {revokes}, elects: {elects}");
+    for (revokes, elects) in [(false, false), (true, false), (false, true), (true, true)] {
+        let mut cluster = Cluster::new(3, 8);
+        let lease = grant(&mut cluster);
+        cluster.run(100);
+        stall_apply(&mut cluster, true);
+        match revokes {
+            true => propose(&mut cluster, WriteOperation::RevokeLease { lease }),
+            false => cluster.run(TTL_MS),
         }
+        propose(&mut cluster, WriteOperation::GrantLeaseAs { lease, ttl_ms: TTL_MS });
+        if elects {
+            change_leader(&mut cluster);
+        }
+        cluster.run(TTL_MS + 100);
+        stall_apply(&mut cluster, false);
+        cluster.run(100);
+        let is_alive = keep_alive(&mut cluster, lease);
+        assert!(is_alive, "revokes: {revokes}, elects: {elects}");
     }
 }

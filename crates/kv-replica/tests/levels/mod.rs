@@ -31,7 +31,7 @@ fn update(key: &str, value: &str) -> WriteRequest {
 
 impl Cluster {
     /// Asks the leader to raise the level, passing it the releases of all running nodes.
-    pub(crate) fn raise(&mut self, to: u16) -> Outcome<Response> {
+    fn raise(&mut self, to: u16) -> Outcome<Response> {
         let leader = self.await_leader();
         let running = self.nodes.values().filter(|node| node.parts.is_some());
         let programs: BTreeMap<_, _> = running
@@ -71,35 +71,47 @@ fn raised(answer: Outcome<Response>) -> u16 {
 }
 
 #[test]
-fn level_gates_new_commands() {
+fn first_write_of_a_new_cluster_follows_the_raise() {
     let mut cluster = Cluster::new(3, 1);
+    // A member that is absent does not hold it up.
+    cluster.crash(3, CrashPolicy::LOSE_UNSYNCED);
     let leader = cluster.await_leader();
-    let refused = cluster.write(leader, &update("a", "1"));
-    assert_matches!(refused, Err(Fault::Unsupported { .. }));
-    assert_eq!(raised(cluster.raise(2)), 2);
     written(cluster.write(leader, &update("a", "1")));
-    let again = cluster.raise(2);
+    assert_eq!(cluster.status(leader).applied.level, Level::BASELINE);
+    let again = cluster.raise(Level::BASELINE.get());
     assert_matches!(again, Err(Fault::ChangeRefused { .. }), "nothing is logged: {again:?}");
-    cluster.run(200);
+    cluster.start(3).unwrap();
+    cluster.run(1_000);
     for id in 1..=3 {
-        assert_eq!(cluster.status(id).applied.level, Level::TWO, "node {id}");
+        assert_eq!(cluster.status(id).applied.level, Level::BASELINE, "node {id}");
         assert!(cluster.identity(id).starts_with("kv-server identity version 2\n"), "node {id}");
         cluster.crash(id, CrashPolicy::LOSE_UNSYNCED);
     }
     for id in 1..=3 {
         cluster.start(id).unwrap();
-        assert!(cluster.identity(id).contains("\nlevel = 2\n"), "node {id}");
+        assert!(cluster.identity(id).contains("\nlevel = 7\n"), "node {id}");
     }
     let leader = cluster.await_leader();
     written(cluster.write(leader, &update("b", "2")));
 }
 
 #[test]
-fn crash_during_raise_keeps_identity_consistent() {
-    crash_while_raising(Level::TWO);
+fn leader_at_the_baseline_logs_no_raise() {
+    let mut cluster = Cluster::new(3, 1);
+    let first = cluster.await_leader();
+    cluster.run(200);
+    let before = cluster.status(first).applied.index;
+    cluster.crash(first, CrashPolicy::LOSE_UNSYNCED);
+    let second = cluster.await_leader();
+    cluster.run(200);
+    assert_eq!(cluster.status(second).applied.index, before.next(), "only its empty entry");
 }
 
-/// The formats of the engine and of the log change too.
+#[test]
+fn crash_during_the_first_raise_keeps_identity_consistent() {
+    crash_while_raising(Level::BASELINE);
+}
+
 #[test]
 fn crash_during_format_upgrade_loses_nothing() {
     crash_while_raising(NEXT);
@@ -108,13 +120,18 @@ fn crash_during_format_upgrade_loses_nothing() {
 fn crash_while_raising(to: Level) {
     for call in 0..400 {
         let mut cluster = Cluster::with(1, 3, |config| config.newest_level = to);
-        cluster.await_leader();
-        written(cluster.write(1, &put("a", "1")));
+        let is_requested = to > Level::BASELINE;
+        if is_requested {
+            cluster.await_leader();
+            written(cluster.write(1, &put("a", "1")));
+        }
         let vfs = cluster.nodes[&1].vfs.clone();
         let (before, waiter) = (vfs.mutating_calls(), cluster.token());
         vfs.crash_at(before + call);
-        let raise = ReplicaInput::RaiseLevel { to: to.get(), programs: BTreeMap::new(), waiter };
-        cluster.input(1, raise);
+        if is_requested {
+            let programs = BTreeMap::new();
+            cluster.input(1, ReplicaInput::RaiseLevel { to: to.get(), programs, waiter });
+        }
         cluster.run(20);
         cluster.input(1, ReplicaInput::Read(Vec::new()));
         let is_over = !vfs.has_stopped();
@@ -122,17 +139,14 @@ fn crash_while_raising(to: Level) {
         cluster.start(1).unwrap();
         let level = cluster.status(1).applied.level;
         let named = |level: &Level| cluster.identity(1).contains(&format!("\nlevel = {level}\n"));
-        let named =
-            [NEXT, Level::SEVEN, Level::SIX, Level::FIVE, Level::FOUR, Level::THREE, Level::TWO]
-                .into_iter()
-                .find(named)
-                .unwrap_or_default();
+        let named = Level::ONE.steps_to(NEXT).find(named).unwrap_or_default();
         assert!(named >= level, "call {call}: level {level}, IDENTITY names {named}");
         let needed = cluster.formats(1).into_iter().max().unwrap();
         assert!(named.formats() >= needed, "call {call}: {needed:?}, IDENTITY names {named}");
         cluster.await_leader();
         written(cluster.write(1, &put("b", "2")));
-        assert!(cluster.read(1, "a").unwrap().is_some(), "call {call}");
+        assert!(cluster.status(1).applied.level >= Level::BASELINE, "call {call}");
+        assert_eq!(cluster.read(1, "a").unwrap().is_some(), is_requested, "call {call}");
         if is_over {
             assert!(call > 3, "the raise writes more than that");
             return;
@@ -144,7 +158,7 @@ fn crash_while_raising(to: Level) {
 #[test]
 fn raise_checks_a_member_that_is_added_in_the_same_batch() {
     for is_raise_first in [false, true] {
-        let mut cluster = Cluster::new(1, 5);
+        let mut cluster = Cluster::with(1, 5, |config| config.newest_level = NEXT);
         let leader = cluster.await_leader();
         written(cluster.write(leader, &put("a", "1")));
         let (added, raised) = (cluster.token(), cluster.token());
@@ -154,7 +168,7 @@ fn raise_checks_a_member_that_is_added_in_the_same_batch() {
                 plan: MembershipChange(vec![learner]).into(),
                 waiter: added,
             },
-            ReplicaInput::RaiseLevel { to: 2, programs: BTreeMap::new(), waiter: raised },
+            ReplicaInput::RaiseLevel { to: NEXT.get(), programs: BTreeMap::new(), waiter: raised },
         ];
         if is_raise_first {
             inputs.reverse();
@@ -168,20 +182,20 @@ fn raise_checks_a_member_that_is_added_in_the_same_batch() {
 
 #[test]
 fn older_build_stops_without_data_loss() {
-    let mut cluster = Cluster::new(3, 5);
+    let mut cluster = Cluster::with(3, 5, |config| config.newest_level = NEXT);
     let leader = cluster.await_leader();
     let old = if leader == 1 { 2 } else { 1 };
     // Downgrade the node at the last moment, after the leader has learned its release.
     let programs = (1..=3).map(|id| {
-        let levels = level::told(Level::TWO, Level::ONE);
-        (node_id(id), PeerProgram { release: "0.2.0".to_owned(), levels })
+        let levels = level::told(NEXT, Level::NEWEST);
+        (node_id(id), PeerProgram { release: "0.9.0".to_owned(), levels })
     });
     let programs = programs.collect();
-    cluster.replace_build(old, Level::ONE);
+    cluster.replace_build(old, Level::NEWEST);
     cluster.start(old).unwrap();
     let waiter = cluster.token();
-    cluster.input(leader, ReplicaInput::RaiseLevel { to: 2, programs, waiter });
-    assert_eq!(raised(cluster.await_response(waiter)), 2);
+    cluster.input(leader, ReplicaInput::RaiseLevel { to: NEXT.get(), programs, waiter });
+    assert_eq!(raised(cluster.await_response(waiter)), NEXT.get());
     written(cluster.write(leader, &update("a", "1")));
     let stopped = cluster.run_until(3_000, |cluster| cluster.nodes[&old].failure.is_some());
     assert!(stopped, "the older build kept running");
@@ -195,14 +209,14 @@ fn older_build_stops_without_data_loss() {
         assert!(refused.ends_with("start the newer program"), "{refused}");
     }
     assert!(!cluster.nodes[&old].vfs.files().iter().any(|path| path.starts_with("/data/damaged")));
-    cluster.node(old).config.newest_level = Level::TWO;
+    cluster.node(old).config.newest_level = NEXT;
     cluster.start(old).unwrap();
     cluster.run(1_000);
     assert_eq!(cluster.content(old), cluster.content(leader));
     // From now on, IDENTITY protects the whole directory from older builds.
-    cluster.replace_build(old, Level::ONE);
+    cluster.replace_build(old, Level::NEWEST);
     let refused = cluster.start(old).unwrap_err().to_string();
-    assert!(refused.contains("this cluster is at level 2, release "), "{refused}");
+    assert!(refused.contains("this cluster is at level 8, release "), "{refused}");
 }
 
 #[test]
@@ -224,8 +238,8 @@ fn raise_is_refused_until_all_nodes_upgrade() {
     cluster.node(old).config.newest_level = NEXT;
     cluster.start(old).unwrap();
     cluster.run(200);
-    assert_eq!(cluster.formats(leader), [Formats::OLDEST; 2], "readable by the release before");
-    assert_eq!(raised(cluster.raise(NEXT.get())), NEXT.get(), "over the one between");
+    assert_eq!(cluster.formats(leader), [Formats::KEY_BLOCKS; 2], "readable by the release before");
+    assert_eq!(raised(cluster.raise(NEXT.get())), NEXT.get());
     let leader = cluster.await_leader();
     written(cluster.write(leader, &put("a", "1")));
     cluster.run(200);
@@ -236,9 +250,7 @@ fn raise_is_refused_until_all_nodes_upgrade() {
 
 #[test]
 fn identity_is_raised_before_snapshot_arrives() {
-    for level in
-        [Level::TWO, Level::THREE, Level::FOUR, Level::FIVE, Level::SIX, Level::SEVEN, NEXT]
-    {
+    for level in [Level::BASELINE, NEXT] {
         receive_snapshot(level);
     }
 }
@@ -254,7 +266,9 @@ fn receive_snapshot(level: Level) {
         });
     });
     cluster.await_leader();
-    assert_eq!(raised(cluster.raise(level.get())), level.get(), "in one step");
+    if level > Level::BASELINE {
+        assert_eq!(raised(cluster.raise(level.get())), level.get());
+    }
     for write in 0..200 {
         let value = format!("{write}-{}", "v".repeat(200));
         written(cluster.write(1, &put(&format!("key-{}", write % 40), &value)));

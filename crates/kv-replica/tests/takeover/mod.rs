@@ -3,7 +3,6 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use kv_replica::takeover::{Fork, Lineage, Record, Standing, Transition, resume};
-use kv_state::level::Level;
 use lsm_store::vfs::{CrashPolicy, Vfs};
 
 use crate::harness::{Cluster, DIR, node_id, put};
@@ -37,7 +36,6 @@ fn undergo(
 fn every_transition_survives_a_power_loss_at_any_write() {
     for crash in (0..).zip(CrashPolicy::ALL.into_iter().cycle()) {
         let mut cluster = Cluster::with(3, 1, |config| config.raft.quarantine = true);
-        cluster.raise(Level::NEWEST.get()).unwrap();
         let source = cluster.await_leader();
         let [survivor, lost] = [0, 1].map(|step| (source + step) % 3 + 1);
         cluster.write(source, &put("committed", "")).unwrap();

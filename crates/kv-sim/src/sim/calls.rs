@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use kv_node::auth::UserPass;
 use kv_replica::{Proposal, ReplicaInput};
+use kv_state::command;
 use kv_state::limits::Limits;
-use kv_state::{command, level};
 use kv_types::{AdminRequest, AdminResponse, Fault, Outcome, Request, Response};
 
 use super::Sabotage;
@@ -149,13 +149,7 @@ impl World {
             return;
         };
         let leader = machine.consensus.status().leader;
-        let level = match self.sabotage {
-            Sabotage::CommandAboveLevel => self.nodes[node].program,
-            _ => self.nodes[node].level,
-        };
         let checked = kv_state::validation::check(&Limits::default(), id.get(), &call.request);
-        let checked =
-            checked.and_then(|()| level::check(id.get(), level::needed(&call.request), level));
         if let Err(error) = checked.and_then(|()| self.authorize_guest(node, &mut call)) {
             self.send_reply(node, via, call, Reply::Answered(Err(error)));
             return;

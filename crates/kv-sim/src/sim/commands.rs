@@ -14,7 +14,7 @@ use super::calls::{Call, Caller};
 use super::coverage::Counts;
 use super::decisions::{Feature, Withheld};
 use super::event::Event;
-use super::plan::{Plan, PlannedTask, Span, TaskKind};
+use super::plan::{Plan, Span};
 use super::random::Random;
 use super::world::World;
 
@@ -22,12 +22,12 @@ use super::world::World;
 const AUDIT_INTERVAL: Span = Span { min: 100_000, max: 2_000_000 };
 
 impl Plan {
-    /// Raises three quarters of the single-release runs to the newest level at the start, and adds the commands that need
-    /// a higher level to these and to the runs with several releases. The others stay at level 1.
+    /// Adds etcd's transactions, imports, chosen lease ids and the commands of nodes to most runs.
     pub(super) fn add_newer_commands(&mut self, seed: u64, withheld: &Withheld) {
         let mut random = Random::new(seed ^ 0x434f_4d4d_414e_4453);
         let is_mixed = self.releases.len() > 1;
-        if self.releases.is_empty() && random.chance(250) || withheld.feature(Feature::NewestLevel)
+        if self.releases.is_empty() && random.chance(250)
+            || withheld.feature(Feature::OrderedWrites)
         {
             return;
         }
@@ -35,9 +35,6 @@ impl Plan {
             self.releases = vec![Level::NEWEST];
         }
         if !is_mixed || random.chance(500) {
-            for at in [0, self.fault_time / 4] {
-                self.tasks.push(PlannedTask { at, kind: TaskKind::Finish, seed: random.any() });
-            }
             self.mix.ordered = *random.pick(&[1, 3, 8]);
             self.mix.migration = *random.pick(&[0, 0, 1]);
             self.mix.chosen_leases = random.chance(700) && !withheld.feature(Feature::ChosenLeases);
@@ -123,7 +120,7 @@ impl World {
         self.check_limits(at);
         let command = if let Some(command) = self.command_of_limits(at) {
             command
-        } else if applied.level >= Level::FIVE && self.random.chance(500) {
+        } else if self.random.chance(500) {
             command_of_backup(&mut self.random, applied.revision)
         } else if self.random.chance(500) {
             let (index, hash) = (applied.index.0, applied.state_hash);

@@ -67,8 +67,8 @@ pub enum Feature {
     ShortHistory,
     /// Nodes run different releases.
     Releases,
-    /// The cluster moves to the newest level, and clients use the commands that this permits.
-    NewestLevel,
+    /// Clients send etcd's transactions and imports, and nodes their own commands.
+    OrderedWrites,
     /// Clients use leases with chosen ids.
     ChosenLeases,
     /// Apply stalls, all disks are slow, or the quota is exceeded.
@@ -97,7 +97,7 @@ impl Feature {
         Self::Watchers,
         Self::ShortHistory,
         Self::Releases,
-        Self::NewestLevel,
+        Self::OrderedWrites,
         Self::ChosenLeases,
         Self::StorageFaults,
     ];

@@ -273,7 +273,7 @@ impl World {
                 match self.sabotage {
                     Sabotage::SkipOneApply if unwatched => skip_commands(entries),
                     Sabotage::SkipCompares => skip_compares(entries),
-                    Sabotage::BranchWithoutLevel if self.nodes[node].program > Level::ONE => {
+                    Sabotage::BranchWithoutLevel if self.nodes[node].program > Level::NEWEST => {
                         skip_compares(entries);
                     }
                     _ => {}
@@ -562,7 +562,7 @@ impl World {
         let reclaims_until = self.now + RECLAIM_TIME;
         let Some(machine) = self.machine(node, boot) else { return };
         let oldest = machine.state_reader.applied().oldest_revision;
-        let (mut done, answers) = machine.applier.handle(job);
+        let (done, answers) = machine.applier.handle(job);
         if machine.state_reader.applied().oldest_revision > oldest {
             machine.reclaims_until = reclaims_until;
         }
@@ -577,11 +577,6 @@ impl World {
             let checked = self.checkers.applied(node, *applied);
             self.check(checked);
             self.check_level(node, applied);
-        }
-        if let ApplyDone::Applied(applied) = &mut done
-            && self.sabotage == Sabotage::CommandAboveLevel
-        {
-            applied.level = self.nodes[node].program;
         }
         for (token, answer) in answers {
             let is_lost =

@@ -15,7 +15,7 @@ use kv_types::{
 
 use super::calls::{Call, Caller, Reply};
 use super::event::Event;
-use super::plan::{Plan, PlannedTask, Span, TaskKind};
+use super::plan::{Plan, Span};
 use super::random::Random;
 use super::world::World;
 use super::{Sabotage, get};
@@ -62,11 +62,6 @@ impl Plan {
         }
         self.has_guests = true;
         self.releases = vec![Level::NEWEST];
-        let mut random = Random::new(seed ^ 0x4755_4553_5453);
-        for _ in 0..4 {
-            let (at, seed) = (random.below(self.fault_time / 4), random.any());
-            self.tasks.push(PlannedTask { at, kind: TaskKind::Raise, seed });
-        }
     }
 }
 

@@ -3,7 +3,7 @@
 //! The limits only measure. Refusals are checked in `kv-state`'s tests, against a store without limits.
 
 use bytes::Bytes;
-use kv_state::{Author, SUPERUSER, command, level::Level};
+use kv_state::{Author, SUPERUSER, command};
 use kv_types::{KeyRange, KeyValue, Limit, LimitChange, Resource, Subject};
 
 use super::world::World;
@@ -15,7 +15,7 @@ impl World {
     /// Returns a count that `node` has made if one is missing, or else a change of limits. The count may be lost or overtaken.
     pub(super) fn command_of_limits(&mut self, node: usize) -> Option<Bytes> {
         let reader = &self.nodes[node].machine.as_ref()?.state_reader;
-        if reader.applied().level < Level::SIX || self.random.chance(600) {
+        if self.random.chance(600) {
             return None;
         }
         if let Ok(Some(count)) = reader.count_prefixes(&|| false) {

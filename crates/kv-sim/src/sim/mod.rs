@@ -129,8 +129,6 @@ pub enum Sabotage {
     UnfencedWrites,
     /// Leaders serve lease reads although clock drift exceeds the configured bound.
     ClocksBeyondDrift,
-    /// Writes are logged that the feature level does not permit yet.
-    CommandAboveLevel,
     /// Newer releases apply an old command differently, at any feature level.
     BranchWithoutLevel,
     /// The feature level is raised although a member is unreachable or does not support it.
@@ -145,12 +143,8 @@ pub enum Sabotage {
 
 impl Sabotage {
     /// The bugs that break upgrades.
-    pub const RELEASES: [Self; 4] = [
-        Self::CommandAboveLevel,
-        Self::BranchWithoutLevel,
-        Self::RaiseWithMemberAway,
-        Self::IdentityLast,
-    ];
+    pub const RELEASES: [Self; 3] =
+        [Self::BranchWithoutLevel, Self::RaiseWithMemberAway, Self::IdentityLast];
 }
 
 /// The options of a run.

@@ -10,7 +10,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kv_replica::ReplicaInput;
-use kv_state::level::Level;
 use kv_types::{Fault, Outcome, Response};
 use raft_core::{Membership, MembershipChange, NodeChange, NodeId, NodeInfo, Voters};
 
@@ -186,11 +185,7 @@ impl World {
                 let to = random.chance(600).then(|| *random.pick(&ids));
                 return Some(Goal::Led(to));
             }
-            TaskKind::Finish => return Some(Goal::Level(Level::NEWEST.get())),
-            TaskKind::Raise => {
-                let newest = self.plan.releases.iter().max().map_or(1, |level| level.get());
-                return Some(Goal::Level(random.between(2, newest.max(2).into()).try_into().ok()?));
-            }
+            TaskKind::Raise => return Some(Goal::Level(self.plan.releases.iter().max()?.get())),
             TaskKind::Several => {
                 for _ in 0..random.between(2, 4) {
                     let parts = [
@@ -249,11 +244,7 @@ impl World {
                 members.leave.insert(old);
                 members.vote.insert(new);
             }
-            TaskKind::Several
-            | TaskKind::Move
-            | TaskKind::Transfer
-            | TaskKind::Raise
-            | TaskKind::Finish => {}
+            TaskKind::Several | TaskKind::Move | TaskKind::Transfer | TaskKind::Raise => {}
         }
     }
 

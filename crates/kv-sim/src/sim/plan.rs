@@ -144,8 +144,6 @@ pub enum TaskKind {
     Transfer,
     /// The feature level is raised.
     Raise,
-    /// The cluster moves to the newest level of this release.
-    Finish,
 }
 
 impl TaskKind {
@@ -232,7 +230,7 @@ pub struct Mix {
     pub compact: u64,
     /// Leases: granted, kept alive, revoked.
     pub lease: u64,
-    /// Puts in the form that needs a higher level.
+    /// Puts that can keep a value or a lease.
     pub update: u64,
     /// Ordered transactions.
     pub ordered: u64,
@@ -560,7 +558,7 @@ impl Plan {
                 Feature::ShortHistory => self.history = calm.history,
                 // These are drawn afterwards; see `of_seed`.
                 Feature::Releases
-                | Feature::NewestLevel
+                | Feature::OrderedWrites
                 | Feature::ChosenLeases
                 | Feature::StorageFaults => {}
             }

@@ -1,6 +1,6 @@
 //! Mixed releases: in half of the runs, nodes are upgraded and downgraded during all other faults.
 //!
-//! A release is modelled by the newest feature level that it supports ([`Level`]): that of 0.1.0, the current one, or a
+//! A release is modelled by the newest feature level that it supports ([`Level`]): that of this release, or of a
 //! future one. A node may change its release when it starts, and the operator raises the level in between. As after the
 //! handshake of real nodes, two nodes are connected only if each supports the other's level.
 //!
@@ -41,11 +41,7 @@ impl Plan {
         if random.chance(500) || withheld.feature(Feature::Releases) {
             return;
         }
-        self.releases = match random.below(3) {
-            0 => vec![Level::ONE, Level::NEWEST],
-            1 => vec![Level::NEWEST, NEXT],
-            _ => vec![Level::ONE, Level::NEWEST, NEXT],
-        };
+        self.releases = vec![Level::NEWEST, NEXT];
         self.mix.update = random.between(1, 4);
         let first = u32::try_from(self.tasks.len()).unwrap_or(u32::MAX);
         for number in first..first + u32::try_from(random.below(4)).unwrap_or(0) {

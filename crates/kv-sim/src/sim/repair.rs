@@ -6,8 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_replica::{NoResponse, RepairPeers, RepairSource, ReplicaInput};
-use kv_state::level::Level;
+use kv_replica::{RepairPeers, RepairSource, ReplicaInput};
 use kv_types::{RepairRequest, RepairResponse};
 use raft_core::NodeId;
 
@@ -22,20 +21,16 @@ const GRACE: u64 = 10_000_000;
 
 /// The members that a node can reach during one round, which takes no simulated time.
 struct Peers {
-    sources: BTreeMap<NodeId, Result<RepairSource, NoResponse>>,
+    sources: BTreeMap<NodeId, RepairSource>,
     random: Random,
     /// Lost requests, per thousand.
     lost: u64,
 }
 
 impl RepairPeers for Peers {
-    fn request(
-        &mut self,
-        to: NodeId,
-        request: RepairRequest,
-    ) -> Result<RepairResponse, NoResponse> {
+    fn request(&mut self, to: NodeId, request: RepairRequest) -> Option<RepairResponse> {
         let source = self.sources.get(&to).filter(|_| !self.random.chance(self.lost));
-        Ok(source.ok_or(NoResponse::Unreachable)?.clone()?.serve(request))
+        Some(source?.serve(request))
     }
 }
 
@@ -99,11 +94,7 @@ impl World {
         let source = |(other, it): (usize, &Node)| {
             let machine =
                 it.machine.as_ref().filter(|_| it.paused.is_none() && is_linked(other))?;
-            let is_supported = it.program >= Level::FIVE;
-            Some((
-                it.id,
-                is_supported.then(|| machine.repairer.source()).ok_or(NoResponse::Unsupported),
-            ))
+            Some((it.id, machine.repairer.source()))
         };
         let sources = self.nodes.iter().enumerate().filter_map(source).collect();
         let lost = if self.faults_on { 100 } else { 0 };

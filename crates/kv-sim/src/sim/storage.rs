@@ -259,16 +259,13 @@ impl World {
             return Err(format!("L13: over the quota a put ends with {answer:?}"));
         }
         let (key, condition) = ("drill".into(), Condition::Value("full".into()));
-        let mut freeing = vec![
+        let then = vec![OrderedOperation::Delete(only(&"drill-2".into()))];
+        let freeing = [
             WriteOperation::RegisterSession,
             WriteOperation::Delete { key, condition, return_previous: false },
             WriteOperation::Compact { revision: self.checkers.model.revision() },
+            WriteOperation::Ordered(OrderedTransaction { then, ..Default::default() }),
         ];
-        if self.checkers.model.level() >= 3 {
-            let then = vec![OrderedOperation::Delete(only(&"drill-2".into()))];
-            freeing
-                .push(WriteOperation::Ordered(OrderedTransaction { then, ..Default::default() }));
-        }
         for operation in freeing {
             self.expect_success(leader, write(operation))?;
         }

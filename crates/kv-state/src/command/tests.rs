@@ -153,7 +153,7 @@ fn compressed_put_is_validated_and_requires_level_four() {
     let (key, value) = ("key".into(), "val".into());
     let update = Update { key, value, condition: Condition::Absent, ..Update::default() };
     assert_eq!(decode(command.clone()).unwrap().operation, Operation::Update(update));
-    assert_eq!(validate(command), Ok(Level::FOUR));
+    assert_eq!((command[0], validate(command.clone())), (Level::FOUR.command_version(), Ok(())));
 
     let garbled = encode_compressed_by(&request, |value| Some(value.repeat(3)));
     assert_eq!(validate(garbled), Err(CommandError::Malformed { field: "compressed value" }));
@@ -182,7 +182,7 @@ fn validation_enforces_fixed_limits() {
         };
         validate(encode(&WriteRequest { tag: None, operation }))
     };
-    assert_eq!(put(KEY_BYTES_MAX, VALUE_BYTES_MAX), Ok(Level::ONE), "the largest");
+    assert_eq!(put(KEY_BYTES_MAX, VALUE_BYTES_MAX), Ok(()), "the largest");
     assert!(put(0, 0).is_err(), "an empty key");
     assert!(put(KEY_BYTES_MAX + 1, 0).is_err(), "a key too long");
     assert!(put(1, VALUE_BYTES_MAX + 1).is_err(), "a value too long");
@@ -190,7 +190,7 @@ fn validation_enforces_fixed_limits() {
         let operation = WriteOperation::RaiseRevision { revision };
         validate(encode(&WriteRequest { tag: None, operation }))
     };
-    assert_eq!(raise(REVISION_RAISED_MAX), Ok(Level::ONE), "the highest");
+    assert_eq!(raise(REVISION_RAISED_MAX), Ok(()), "the highest");
     assert!(raise(REVISION_RAISED_MAX + 1).is_err(), "too high for JSON soon");
     assert!(validate(raise_level(Level::TWO)).is_err(), "only the leader raises the level");
 }
@@ -200,11 +200,11 @@ fn newer_commands_require_a_feature_level() {
     let update = Update { key: Bytes::from_static(b"key"), ..Update::default() };
     let operation = WriteOperation::Update(Growing(update));
     let command = encode(&WriteRequest { tag: None, operation });
-    assert_eq!(validate(command), Ok(Level::TWO));
+    assert_eq!((command[0], validate(command.clone())), (Level::TWO.command_version(), Ok(())));
     let author = Author { user: 7, epoch: 9 };
     let signed = sign(&encode(&put(Condition::Always)), author);
     assert_eq!(decode(signed.clone()).unwrap().author, Some(author));
-    assert_eq!(validate(signed.clone()), Ok(Level::THREE));
+    assert_eq!((signed[0], validate(signed.clone())), (Level::THREE.command_version(), Ok(())));
     assert!(decode(sign(&signed, author)).is_err(), "one signature is enough");
     let delete = encode(&tagged(WriteOperation::Compact { revision: 4 }));
     assert!(!adds_data(&sign(&delete, author)));

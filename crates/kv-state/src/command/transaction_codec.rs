@@ -297,7 +297,7 @@ mod tests {
     fn check(then: Vec<TransactionOperation>) -> Result<(), CommandError> {
         let transaction = Transaction { then, ..Transaction::default() };
         let operation = WriteOperation::Transaction(transaction);
-        command::validate(command::encode(&WriteRequest { tag: None, operation })).map(drop)
+        command::validate(command::encode(&WriteRequest { tag: None, operation }))
     }
 
     #[test]

@@ -10,33 +10,26 @@ use super::{
     transaction_codec::written_twice,
     txn_view::{Part, Txn, TxnOp},
 };
-use crate::{
-    level::Level,
-    limits::{
-        KEY_BYTES_MAX, LONG_TTL_MS_MAX, OPERATIONS_MAX, TTL_MS_MAX, TTL_MS_MIN, VALUE_BYTES_MAX,
-    },
+use crate::limits::{
+    KEY_BYTES_MAX, LONG_TTL_MS_MAX, OPERATIONS_MAX, TTL_MS_MAX, TTL_MS_MIN, VALUE_BYTES_MAX,
 };
 
-/// Checks that every node can apply a command, and returns the feature level that it requires.
+/// Checks that every node can apply a command.
 ///
 /// Call this before logging any command: one that the state machine or the engine rejects would stop all nodes.
 ///
 /// # Errors
 /// The command is malformed, or exceeds a fixed limit of the data model. Configurable limits are not checked.
-pub fn validate(bytes: Bytes) -> Result<Level, CommandError> {
-    let version = bytes.first().copied().unwrap_or_default();
+pub fn validate(bytes: Bytes) -> Result<(), CommandError> {
     if let Some(annex) = annex_of(&bytes)? {
         let operation = decode(bytes)?.operation;
         annex.check(&operation)?;
-        check(operation)?;
-        return Ok(Level::of_command(version).max(Level::SEVEN));
+        return check(operation);
     }
     if changes_limits(&bytes) {
-        decode_limits(bytes)?;
-    } else {
-        check(decode(bytes)?.operation)?;
+        return decode_limits(bytes).map(drop);
     }
-    Ok(Level::of_command(version))
+    check(decode(bytes)?.operation)
 }
 
 fn check(operation: Operation) -> Result<(), CommandError> {

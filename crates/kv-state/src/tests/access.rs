@@ -281,7 +281,7 @@ fn leases_have_no_owner_under_etcd_rules() {
     let operation = WriteOperation::RevokeLease { lease: 7 };
     let revoke = command::encode(&WriteRequest { tag: None, operation });
     let signed = |rules, user| command::sign_under(rules, &revoke, Author { user, epoch: 0 });
-    assert_eq!(command::validate(signed(Rules::Etcd, 3)).unwrap(), Level::FOUR);
+    assert_eq!(signed(Rules::Etcd, 3)[0], Level::FOUR.command_version());
     assert!(is_denied(&store.apply(&signed(Rules::Native, 3), false)));
     assert!(is_denied(&store.apply(&signed(Rules::Etcd, NOBODY), false)));
     store.apply(&signed(Rules::Etcd, 3), false).unwrap();

@@ -128,8 +128,7 @@ fn wrappers_are_transparent() {
             assert_eq!(inspect(&wrapped), inspect(&plain));
             assert_eq!(command::decode(wrapped.clone()).unwrap().author, author);
             assert_eq!(command::origin_of(&wrapped), Some(origin()));
-            let level = |command: &Bytes| command::validate(command.clone()).unwrap_or(Level::FOUR);
-            assert_eq!(level(&wrapped), level(&plain).max(Level::FOUR));
+            assert_eq!(wrapped[0], plain[0].max(Level::FOUR.command_version()));
             for len in 0..wrapped.len() {
                 assert!(command::decode(wrapped.slice(..len)).is_err(), "truncated to {len}");
             }

@@ -21,6 +21,7 @@ use kv_server::{
     ServerFailure,
     config::{OperationsConfig, ServerConfig},
 };
+use kv_state::level::Level;
 use lsm_store::vfs::CrashPolicy;
 use raft_core::{NodeId, NodeInfo};
 use tokio::time::{Instant, sleep, timeout};
@@ -106,10 +107,10 @@ impl Cluster {
     }
 
     async fn formed(&self) {
-        let level = self.setup.operations.borrow().first_level;
         let is_ready = |id: &u64| {
             let parts = self.parts(*id);
-            parts.consensus.role().leader.is_some() && parts.state.applied().level.get() >= level
+            parts.consensus.role().leader.is_some()
+                && parts.state.applied().level >= Level::BASELINE
         };
         until("the cluster forms", async || self.ids().iter().all(is_ready)).await;
     }

@@ -46,14 +46,10 @@ pub enum Warning {
     IncompleteReport,
     /// A takeover cannot stop the missing nodes.
     UnfencedSite,
-    /// An upgrade leaves large values in place.
-    NearQuota,
     /// Keys go into a cluster without authentication, and may have been protected.
     OpenCluster,
     /// Users, revocations, limits or the need for TLS differ after a restore or an import.
     AccessNotRestored,
-    /// The feature level is too low for a protection.
-    OldFeatureLevel,
     /// The clock of this machine differs from those of the nodes.
     ClockSkew,
     /// A property of the etcd that is imported.
@@ -136,10 +132,8 @@ mod tests {
             OpenPeerPort: "The operator has opened that port, with `insecure` or with etcd's flags.",
             IncompleteReport: "The rest is needed most while a node is down.",
             UnfencedSite: "They cannot be reached, which is why it is needed.",
-            NearQuota: "Moving them could exceed the quota, and they stay readable.",
             OpenCluster: "The caller has passed --skip-users, or the snapshot does not say that they were.",
             AccessNotRestored: "The source lacks them, or the destination has its own or cannot hold them.",
-            OldFeatureLevel: "Only finishing the upgrade raises it.",
             ClockSkew: "The time of their majority is used.",
             EtcdSource: "The copy is faithful to it.",
             NoWatchdog: "The fence stops writes, loses none, and can be lifted by hand.",

@@ -19,7 +19,7 @@ use crate::coordination::lease::Lease;
 use crate::coordination::lock::LockGuard;
 use crate::error::{Effect, Error, Result};
 use crate::kv::keys::{IntoBytes, check_key, check_value};
-use crate::kv::ttl::{TTL_LEVEL, checked_ms};
+use crate::kv::ttl::checked_ms;
 
 /// The result of a write.
 ///
@@ -93,8 +93,7 @@ impl Put {
 
     /// Expires the key after `ttl`, at least 500 ms, unless it is written again first.
     ///
-    /// The key gets a new lease. From [level](crate::ClusterStatus::level) 7, that is part of the same write, and the lease ends
-    /// when its last key is deleted or written again. At a lower level, each lease lasts for its whole TTL.
+    /// The key gets a new lease as part of the same write. That ends when its last key is deleted or written again.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -170,20 +169,6 @@ impl Put {
     /// kv.put("worker/7", "busy").keep_lease().await?;
     /// let worker = kv.get("worker/7").await?.ok_or("it was written just now")?;
     /// assert_eq!((worker.lease, &*worker.value), (alive.id(), &b"busy"[..]));
-    /// # Ok(()) });
-    /// ```
-    ///
-    /// This requires [level](crate::ClusterStatus::level) 2. At a lower level, nothing is written, and the error says what to
-    /// do.
-    ///
-    /// ```
-    /// # kv_server::testing::run_at_level(1, 1, async |cluster| {
-    /// # let kv = cluster.client();
-    /// use kv_client::ErrorKind;
-    ///
-    /// let error = kv.put("worker/7", "busy").keep_lease().await.expect_err("this cluster has level 1");
-    /// assert_eq!(error.kind(), ErrorKind::Unsupported);
-    /// assert!(error.hint().ends_with("run `kvctl upgrade finish`"));
     /// # Ok(()) });
     /// ```
     pub fn keep_lease(mut self) -> Self {
@@ -293,9 +278,8 @@ impl Put {
                 Lifetime::Lease(id) => (id, Ttls::default()),
                 Lifetime::Ttl(ttl) => (0, Ttls(vec![(self.key.clone(), checked_ms(ttl)?)])),
             };
-            // An update is cheaper than a transaction, but the oldest clusters lack it.
-            let may_be_update = !ttls.is_empty() && self.fence.is_none();
-            return match is_update || may_be_update && self.client.has_level(TTL_LEVEL).await? {
+            // An update is cheaper than a transaction, but cannot be fenced.
+            return match is_update || !ttls.is_empty() && self.fence.is_none() {
                 true => self.run_as_update(condition, lease, ttls).await,
                 false => self.run_as_transaction(condition, lease, ttls).await,
             };

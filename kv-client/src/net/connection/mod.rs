@@ -496,7 +496,6 @@ impl Task {
             Done::Status { reply, result: Ok(info) } => {
                 if let Some(directory) = self.directory.upgrade() {
                     directory.learn(&info.status);
-                    directory.level.learn(info.description.levels.in_force);
                 }
                 if let Some(reply) = reply {
                     drop(reply.send(*info));

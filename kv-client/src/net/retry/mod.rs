@@ -89,10 +89,6 @@ impl Deadline {
     pub(crate) fn since(started: Instant, timeout: Duration, attempt: Option<Duration>) -> Self {
         Self { at: started + timeout.min(TIMEOUT_MAX), timeout, attempt }
     }
-
-    pub(crate) fn time_left(&self) -> Duration {
-        self.at.saturating_duration_since(Instant::now())
-    }
 }
 
 /// Makes a write that takes effect exactly once, and registers a session for it if necessary. It must run in the background.

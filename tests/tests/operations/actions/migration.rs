@@ -73,9 +73,7 @@ pub(super) fn round_trip(world: &mut World<'_>, script: &mut Script) -> Outcome 
     let model = &mut world.model;
     model.migrations += 1;
     model.former_cluster_ids.extend(model.cluster_id.replace(cluster_id));
-    voters.iter().try_for_each(|host| checks::wait_for_voter(world, *host, 0))?;
-    // The cluster does not raise its level by itself if its leader is the node that was killed after the import.
-    world.kvctl("upgrade finish --yes").map(drop)
+    voters.iter().try_for_each(|host| checks::wait_for_voter(world, *host, 0))
 }
 
 fn move_back(world: &World<'_>, host: Host, crash: Option<Duration>) -> Outcome {

@@ -3,7 +3,6 @@
 //! A new member always starts as a learner, because a voter that has not started would count against the quorum. If the
 //! client asked for a voter, the membership marks it for promotion.
 
-mod before_level_4;
 mod reconfig_check;
 
 use std::time::Duration;
@@ -12,7 +11,7 @@ use etcd_wire::messages::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberRequest, MembersResponse,
 };
 use kv_service::{main_address, peer_addresses, url_address};
-use kv_state::{access::Need, level::Level};
+use kv_state::access::Need;
 use kv_types::{
     AdminRequest, AdminResponse, ChangeRefusal, Fault, Growing, MemberChange, MemberStatus,
     MemberUpdate, NewMember, Request, Response,
@@ -182,12 +181,6 @@ impl Caller {
         Ok(view.settings().members.strict_reconfig_check.then(voters))
     }
 
-    /// Returns whether the membership can hold names and URLs.
-    fn has_attributes(&self) -> bool {
-        self.view().applied().level >= Level::FOUR
-            || !self.view().membership().attributes().is_empty()
-    }
-
     pub(crate) async fn add_member(
         &self,
         request: MemberAddRequest,
@@ -197,26 +190,15 @@ impl Caller {
         if let Some(voters) = self.checked_voters()? {
             check_addition(&voters, is_learner)?;
         }
-        let before = self.list(self.members_before_change().await?).members;
+        self.members_before_change().await?;
         let address = check_peer_urls(&self.view().membership(), &peer_urls, None)?;
-        let has_attributes = self.has_attributes();
-        let change = if has_attributes {
-            let (peer_urls, learners_max) =
-                (peer_urls.clone(), self.view().settings().members.learners_max);
-            let new = NewMember {
-                peer_urls,
-                promote_when_ready: !is_learner,
-                learners_max,
-                ..NewMember::default()
-            };
-            MemberChange::AddByUrls(Growing(new))
-        } else {
-            before_level_4::addition(
-                before.iter().find(|it| it.id == self.view().id().get()),
-                &peer_urls,
-            )?
+        let new = NewMember {
+            peer_urls: peer_urls.clone(),
+            promote_when_ready: !is_learner,
+            learners_max: self.view().settings().members.learners_max,
+            ..NewMember::default()
         };
-        let after = self.change(change).await?;
+        let after = self.change(MemberChange::AddByUrls(Growing(new))).await?;
         let id = after.iter().find(|it| it.peer_addr == address).and_then(|it| NodeId::new(it.id));
         let MembersResponse { header, mut members } = self.list(after);
         // A follower may not have received the addition yet.
@@ -226,10 +208,6 @@ impl Caller {
             *member = Member { id: member.id, peer_urls, is_learner, ..Member::default() };
             member.clone()
         });
-        if let Some(id) = id.filter(|_| !has_attributes && !is_learner) {
-            // The request is already authorized, and the client's token may expire before the promotion.
-            drop(kv_runtime::spawn(self.as_node().promote_when_ready(id)));
-        }
         Ok(MemberAddResponse { header, member, members })
     }
 
@@ -243,16 +221,10 @@ impl Caller {
         request: MemberRequest,
     ) -> GrpcResult<MembersResponse> {
         let (id, peer_urls) = (self.view().node_of_member(request.id), request.peer_urls);
-        let member = self.find_member(id).await?;
+        self.find_member(id).await?;
         check_peer_urls(&self.view().membership(), &peer_urls, NodeId::new(id))?;
-        let change = match self.has_attributes() {
-            true => MemberChange::Update(Growing(MemberUpdate {
-                id,
-                peer_urls: peer_urls.clone(),
-                ..MemberUpdate::default()
-            })),
-            false => before_level_4::update(id, &peer_urls, &member.client_addr)?,
-        };
+        let update = MemberUpdate { id, peer_urls: peer_urls.clone(), ..MemberUpdate::default() };
+        let change = MemberChange::Update(Growing(update));
         let mut response = self.list(self.change(change).await?);
         if let Some(member) = response.members.iter_mut().find(|it| it.id == id) {
             member.peer_urls = peer_urls;

@@ -19,7 +19,7 @@ pub(super) struct Handover {
 pub(in crate::continuous) async fn recovered_incarnation(
     kv: &Client,
 ) -> Result<Option<IncarnationId>, BackupError> {
-    let incarnation = kv.backups().await.map_err(BackupError::Read)?.and_then(|it| it.incarnation);
+    let incarnation = kv.backups().await.map_err(BackupError::Read)?.incarnation;
     Ok(incarnation.filter(|it| it.origin == IncarnationOrigin::Recovery).map(|it| it.id))
 }
 

@@ -126,8 +126,8 @@ pub(super) struct Recorder<'a> {
     handover: Option<Handover>,
     /// Whether the next chain starts without a loss of changes.
     is_seamless: bool,
-    /// The position that was last reported, unless the cluster keeps no record of backups.
-    reported: Option<u64>,
+    /// The position that was last reported.
+    reported: u64,
     is_refused: bool,
     /// The background tasks whose latest attempt has failed, and why.
     failures: BTreeMap<Task, String>,
@@ -508,7 +508,7 @@ impl<'a> Recorder<'a> {
 
     async fn incarnation(&self) -> Result<Option<IncarnationId>, BackupError> {
         let backups = self.kv.backups().await.map_err(BackupError::Read)?;
-        Ok(backups.and_then(|it| it.incarnation).map(|it| it.id))
+        Ok(backups.incarnation.map(|it| it.id))
     }
 }
 

@@ -40,8 +40,7 @@ impl<'a> Recorder<'a> {
         }
         .await
         .map_err(Stop::unless_transient)?;
-        for known in backups.iter().flat_map(|it| &it.list).filter(|it| slot.has_path_of(&it.name))
-        {
+        for known in backups.list.iter().filter(|it| slot.has_path_of(&it.name)) {
             // The record of a shared directory is named after the machine that wrote last.
             if is_shared || known.name == slot.name {
                 check_not_behind(destination, catalog.end(newest.as_ref()), known)?;
@@ -66,7 +65,7 @@ impl<'a> Recorder<'a> {
         if tail.backup_id == 0 {
             tail.backup_id = kv_runtime::entropy().max(1);
         }
-        if backups.as_ref().is_some_and(|it| it.incarnation.is_none()) {
+        if backups.incarnation.is_none() {
             // This gives the cluster's first incarnation its id.
             slot.report(BackupReport::default()).await;
             backups = kv.backups().await.map_err(BackupError::Read)?;
@@ -75,7 +74,7 @@ impl<'a> Recorder<'a> {
         tail.until_ms = catalog.idle_until(tail.number).unwrap_or_default().max(tail.until_ms);
         let has_hole = catalog.recent.windows(2).any(|pair| pair[0].0 + 1 != pair[1].0);
         let replay_bytes = catalog.recent.iter().map(|(_, bytes)| bytes).sum();
-        let mut names = backups.iter().flat_map(|it| &it.list).map(|it| &it.name);
+        let mut names = backups.list.iter().map(|it| &it.name);
         let may_have_moved = names.any(|name| slot.has_path_of(name) && *name != slot.name);
         let mut recorder = Self {
             kv,
@@ -85,7 +84,7 @@ impl<'a> Recorder<'a> {
             identity: 0,
             handover: None,
             is_seamless: false,
-            reported: backups.as_ref().map(|_| 0),
+            reported: 0,
             is_refused: false,
             failures: BTreeMap::new(),
             upkeep_task: Task::Expiry,
@@ -119,7 +118,7 @@ impl<'a> Recorder<'a> {
             next_upload: Timer::default(),
             next_upkeep: Timer::default(),
         };
-        recorder.check_history(cluster_id, backups.as_ref()).await?;
+        recorder.check_history(cluster_id, &backups).await?;
         recorder.check_encryption()?;
         recorder.warn_about_clocks();
         if !is_intact {
@@ -143,14 +142,10 @@ impl<'a> Recorder<'a> {
     }
 
     /// Checks that the cluster continues the backup's history, or that the operator wants the backup to follow it anyway.
-    async fn check_history(
-        &mut self,
-        cluster_id: String,
-        backups: Option<&Backups>,
-    ) -> Result<(), Stop> {
+    async fn check_history(&mut self, cluster_id: String, backups: &Backups) -> Result<(), Stop> {
         let first = self.kv.range(all()).keys_only().limit(1).await.map_err(BackupError::Read)?;
         let (current, saved, theirs) = (first.revision, self.tail.revision, &self.tail.cluster_id);
-        let incarnation = backups.and_then(|it| it.incarnation);
+        let incarnation = backups.incarnation;
         let id = incarnation.map(|it| it.id);
         let is_same_cluster = *theirs == cluster_id;
         let is_same_incarnation = saved <= FIRST_REVISION

@@ -189,8 +189,7 @@ impl Recorder<'_> {
 
     /// Starts to merge segments, if that is due. Release 0.4.0 cannot read packs, so this waits until an upgrade is finished.
     async fn merge(&mut self) -> Result<(), Stop> {
-        if self.tail.number < self.merging.due || self.reported.is_none() || !self.upkeep.is_empty()
-        {
+        if self.tail.number < self.merging.due || !self.upkeep.is_empty() {
             return Ok(());
         }
         self.merging.due = self.tail.number + packs::SEGMENTS_MAX as u64;
@@ -225,11 +224,6 @@ impl Recorder<'_> {
 
     /// Reports the backup to the cluster. A failure shows as its age, and must not delay the next round.
     pub(super) async fn report(&mut self) {
-        if self.reported.is_none()
-            && let Ok(Ok(Some(_upgraded))) = timeout(HEARTBEAT, self.kv.backups()).await
-        {
-            self.reported = Some(0);
-        }
         self.report_position(self.needed()).await;
         if self.base().is_some() {
             drop(timeout(HEARTBEAT, self.kv.record_backup(system_time(self.tail.until_ms))).await);
@@ -239,7 +233,7 @@ impl Recorder<'_> {
 
     /// Lets the cluster discard the history that has been saved.
     pub(super) async fn advance_hold(&mut self) {
-        if self.next_position.is_due() && self.reported != Some(self.needed()) {
+        if self.next_position.is_due() && self.reported != self.needed() {
             self.report_position(self.needed()).await;
         }
     }
@@ -251,8 +245,7 @@ impl Recorder<'_> {
     }
 
     pub(super) async fn report_position(&mut self, position: u64) {
-        let Some(reported) = &mut self.reported else { return };
-        (*reported, self.next_position) = (position, Timer::after(POSITION_EVERY));
+        (self.reported, self.next_position) = (position, Timer::after(POSITION_EVERY));
         let report = BackupReport {
             id: self.identity,
             position,

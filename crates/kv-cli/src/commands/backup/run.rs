@@ -102,7 +102,7 @@ async fn resolve(
         None => None,
         Some(Successor::Id(id)) => Some(id),
         Some(Successor::Restored) => {
-            let own = kv.backups().await.map_err(BackupError::Read)?.and_then(|it| it.incarnation);
+            let own = kv.backups().await.map_err(BackupError::Read)?.incarnation;
             own.filter(|it| it.origin == IncarnationOrigin::Restore).map(|it| it.id)
         }
     })

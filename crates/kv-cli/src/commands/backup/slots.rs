@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use kv_backup::{continuous::time_text, slot_name};
-use kv_client::{Client, Effect, Error, ErrorKind, tools::bytes_text};
+use kv_client::tools::bytes_text;
 use kv_formats::jsonl::Object;
 use kv_types::{BackupChange, BackupStatus, Backups, Incarnation, Response, unix_ms};
 
@@ -14,18 +14,10 @@ use crate::commands::client;
 use crate::failure::Failure;
 use crate::output::{Output, escape, narrate};
 
-async fn backups(kv: &Client) -> Result<Backups, Failure> {
-    kv.backups().await.map_err(Failure::Read)?.ok_or_else(|| {
-        let (message, hint) =
-            ("the cluster records its backups only from feature level 5 on", "run `kvctl upgrade`");
-        Failure::Read(Error::new(ErrorKind::Unsupported, Effect::None, message, hint))
-    })
-}
-
 pub(super) async fn list(global: &Global) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let kv = client(global)?;
-    let Backups { incarnation, list } = backups(&kv).await?;
+    let Backups { incarnation, list } = kv.backups().await.map_err(Failure::Read)?;
     let now_ms = kv.cluster().unix_ms().await.unwrap_or_else(|| unix_ms(SystemTime::now()));
     let row = |it: &BackupStatus| {
         vec![
@@ -88,7 +80,8 @@ fn incarnation_json(it: Incarnation) -> Object {
 
 pub(super) async fn drop(global: &Global, name: String) -> Result<(), Failure> {
     let kv = client(global)?;
-    let (known, names) = (backups(&kv).await?.list, [slot_name(Path::new(&name)), name]);
+    let (known, names) =
+        (kv.backups().await.map_err(Failure::Read)?.list, [slot_name(Path::new(&name)), name]);
     let Some(name) = names.iter().rfind(|name| known.iter().any(|it| it.name == **name)) else {
         narrate(&format!(
             "no backup {:?} is on record; `kvctl backup list` shows their names",

@@ -99,7 +99,7 @@ pub(crate) async fn doctor(global: &Global, bundle: Option<PathBuf>) -> Result<(
             OptionFuture::from(has_leader.then(|| timeout(SURVEY_TIME, kv.limit_usage()))),
             timeout(SURVEY_TIME, kv.survey(Survey::Events)),
         );
-        if let Some(Ok(Ok(Some(backups)))) = backups {
+        if let Some(Ok(Ok(backups))) = backups {
             let now_ms = status.nodes.iter().map(|it| it.details.unix_ms).max().unwrap_or_default();
             findings.extend(backups.list.iter().filter_map(|it| examine_slot(it, now_ms)));
         }
@@ -258,7 +258,7 @@ fn examine_data(status: &ClusterStatus) -> Option<Finding> {
         None if status.rules().is_diverged() => "the nodes have diverged".to_owned(),
         None => return None,
     };
-    let fix = "from level 3 on, a node that differs from a majority repairs itself; otherwise replace it: \
+    let fix = "a node that differs from a majority repairs itself; otherwise replace it: \
                kvctl members add, kvctl members replace OLD NEW";
     Some(Finding::problem(what, fix))
 }
@@ -382,10 +382,9 @@ fn examine_progress(status: &ClusterStatus, report: &NodeReport, index: u64) -> 
 
 /// Reports the age of the last backup. That is only advice, since the store cannot know of backups by other means.
 fn examine_backup(status: &ClusterStatus) -> Option<Finding> {
-    let records_backups =
-        |node: &&NodeReport| !node.is_redacted() && node.details.levels.in_force >= 4;
+    let is_complete = |node: &&NodeReport| !node.is_redacted() && node.status.is_ok();
     let node =
-        status.nodes.iter().filter(records_backups).max_by_key(|it| it.details.backup_unix_ms)?;
+        status.nodes.iter().filter(is_complete).max_by_key(|it| it.details.backup_unix_ms)?;
     let NodeDescription { unix_ms, backup_unix_ms, .. } = node.details;
     if backup_unix_ms == 0 {
         let is_used = node.status.as_ref().is_ok_and(|it| it.revision >= REVISIONS_WORTH_A_BACKUP);

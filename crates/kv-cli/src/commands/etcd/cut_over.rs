@@ -12,7 +12,7 @@ use kv_types::units::Warning;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Child;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::compare::{Difference, compare, compare_keys};
 use super::{
@@ -22,9 +22,6 @@ use crate::args::{CutOverMode, FromEtcd};
 use crate::failure::Failure;
 use crate::output::{Print as _, narrate};
 
-/// The feature level at which all nodes know the standby.
-const STANDBY_LEVEL: u16 = 5;
-const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often to report the lag and to copy leases without keys, while waiting for the command.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// The copy is close enough for the fence once catching up takes no longer than this, or stops getting faster.
@@ -112,24 +109,13 @@ impl<'a> CutOver<'a> {
         })
     }
 
-    /// Checks that both stores support a cut-over.
+    /// Checks that etcd supports a cut-over.
     pub(super) async fn check(&self, source: &mut Source) -> Result<(), Failure> {
         if !self.args.skip_users && source.auth_version().await?.is_none() {
             return Err(Failure::refused(
                 "this etcd does not report whether its users have changed",
                 "upgrade etcd, let it serve /metrics on its client port, or pass --skip-users",
             ));
-        }
-        // A new cluster raises its level shortly after its first election.
-        let deadline = Instant::now() + self.limit;
-        while self.kv.cluster().report().await.level < STANDBY_LEVEL {
-            if Instant::now() >= deadline {
-                return Err(Failure::refused(
-                    format!("a cut-over needs feature level {STANDBY_LEVEL}"),
-                    "start all nodes with this release, and run `kvctl upgrade finish`",
-                ));
-            }
-            sleep(LEVEL_POLL_INTERVAL).await;
         }
         Ok(())
     }

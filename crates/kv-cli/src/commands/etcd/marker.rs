@@ -16,11 +16,7 @@ pub(super) struct Marker {
 impl Marker {
     /// Looks for the marker of an interrupted import.
     pub(super) async fn find(kv: &Client) -> Result<Self, Failure> {
-        let roles = match kv.access().report().await {
-            Ok(report) => report.roles,
-            Err(error) if error.kind() == ErrorKind::Unsupported => Vec::new(),
-            Err(error) => return Err(Failure::Read(error)),
-        };
+        let roles = kv.access().report().await.map_err(Failure::Read)?.roles;
         let has = |name| roles.iter().any(|role| role.name == name);
         let is_set = has(IMPORT_MARKER);
         Ok(Self { kv: kv.clone(), is_set, is_on_standby: is_set && has(STANDBY_MARKER) })

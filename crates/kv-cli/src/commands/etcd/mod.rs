@@ -28,10 +28,7 @@ use kv_client::{
     tools::{Copy, FIRST_REVISION, HOLD_TTL},
 };
 use kv_formats::jsonl::Object;
-use kv_types::{
-    LEASE_HOLD,
-    units::{Warning, counted},
-};
+use kv_types::{LEASE_HOLD, units::counted};
 
 use self::compare::{Difference, compare};
 use self::cut_over::{CutOver, Switched, until_signalled};
@@ -41,7 +38,7 @@ use super::snapshot::{Guard, refuse_to_strand_user};
 use crate::args::{CutOverMode, Format, FromEtcd, Global};
 use crate::ask;
 use crate::failure::Failure;
-use crate::output::{Output, Print as _, narrate};
+use crate::output::{Output, narrate};
 
 enum Outcome {
     Copied { revision: u64 },
@@ -99,7 +96,6 @@ pub(crate) async fn import(
         }
     }
     let marker = Marker::find(&kv).await?;
-    let level = kv.cluster().report().await.level;
     let copy = Copy::new(kv.clone(), initial_revision);
     let mut import = Import { global, args: &args, kv, copy, marker, guard, patience };
     let outcome = match (origin, cut_over) {
@@ -113,7 +109,7 @@ pub(crate) async fn import(
     };
     let outcome = outcome.inspect_err(|failure| import.marker.explain(failure))?;
     if import.copy.has_lease(LEASE_HOLD) {
-        explain_leases(&import.kv, level).await;
+        explain_leases();
     }
     print_result(&mut output, &outcome)
 }
@@ -260,16 +256,7 @@ impl<'a> Import<'a> {
 }
 
 /// Announces when the imported leases start to expire.
-async fn explain_leases(kv: &Client, level: u16) {
-    /// The feature level at which a write ends the hold.
-    const HOLD_LEVEL: u16 = 4;
-    if level < HOLD_LEVEL {
-        // If this fails, the hold expires.
-        drop(kv.revoke_lease(LEASE_HOLD).await);
-        return Warning::OldFeatureLevel.print(
-            "the imported leases expire unless their owners renew them here within their TTL",
-        );
-    }
+fn explain_leases() {
     narrate(&format!(
         "leases do not expire until a client writes a key, or for {}; then each has its full TTL",
         humantime::format_duration(HOLD_TTL)

@@ -2,7 +2,7 @@
 
 use etcd_wire::auth::Converted;
 use kv_backup::snapshot::SavedAccess;
-use kv_client::{Client, Credentials, ErrorKind};
+use kv_client::{Client, Credentials};
 use kv_types::{AccessBackup, IMPORT_MARKER, RESTORE_USER, show_name, units::Warning};
 
 use super::database::{self, Verified};
@@ -80,10 +80,7 @@ impl<'a> Users<'a> {
         if self.args.skip_users {
             return Ok(());
         }
-        let ours = match self.kv.access().backup().await {
-            Err(error) if error.kind() == ErrorKind::Unsupported => return Ok(()),
-            ours => ours.map_err(Failure::Read)?,
-        };
+        let ours = self.kv.access().backup().await.map_err(Failure::Read)?;
         let users = ours
             .users
             .iter()

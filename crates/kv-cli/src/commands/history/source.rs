@@ -49,8 +49,8 @@ impl History {
         let revision = kv.revision().await.map_err(Failure::Read)?;
         let cluster_id = kv.directory().cluster_id().map(|id| id.to_string()).unwrap_or_default();
         let hint = "to copy keys from it, use `kvctl backup restore DEST --prefix P`";
-        let current = kv.backups().await.map_err(Failure::Read)?.map(|it| it.incarnation_id());
-        if let Some((saved, current)) = backup.incarnation.zip(current).filter(|(a, b)| a != b) {
+        let current = kv.backups().await.map_err(Failure::Read)?.incarnation_id();
+        if let Some(saved) = backup.incarnation.filter(|saved| *saved != current) {
             return Err(Failure::refused(
                 format!(
                     "the backup ends in incarnation {saved}, but this is incarnation {current}"
@@ -290,7 +290,7 @@ pub(crate) async fn deleted_since(
 
 /// Returns whether a takeover has skipped from revision `after` to `revision`. Unlike a write, that leaves no time.
 async fn follows_takeover(kv: &Client, after: u64, revision: u64) -> Result<bool, Error> {
-    let incarnation = kv.backups().await?.and_then(|it| it.incarnation);
+    let incarnation = kv.backups().await?.incarnation;
     let stamps = kv.stamps_of([revision]).await?;
     Ok(incarnation.is_some_and(|it| it.parent_revision == after)
         && stamps.iter().all(|it| it.time.is_none()))

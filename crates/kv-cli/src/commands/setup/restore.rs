@@ -54,9 +54,7 @@ pub(super) async fn refuse_if_incomplete(kv: &Client) -> Result<(), Failure> {
 /// Returns whether a restore has finished. Fails if the cluster has been used without one.
 async fn is_restored(kv: &Client) -> Result<bool, Failure> {
     // A restore elsewhere changes these in the same order, so one that is under way is never taken for a finished one.
-    let backups = kv.backups().await.map_err(Failure::Read)?.ok_or_else(|| {
-        Failure::refused("the cluster is below feature level 5", "`kvctl upgrade` shows why")
-    })?;
+    let backups = kv.backups().await.map_err(Failure::Read)?;
     let first = kv.range(all()).limit(1).keys_only().await.map_err(Failure::Read)?;
     let is_protected = kv.access().report().await.map_err(Failure::Read)?.enabled;
     if kv.get(RESTORE_MARKER).await.map_err(Failure::Read)?.is_some() {

@@ -32,7 +32,6 @@ use kv_formats::jsonl::Object;
 use kv_types::{
     BackupChange, Incarnation, IncarnationOrigin, KeyRange, KeyValue, Limit,
     RESTORE_MARKER as MARKER, Response, RestoreMode,
-    reported_settings::FIRST_LEVEL,
     revision_clock::{SKEW_MAX_MS, first_revision},
     ttl::TTL_MS_MAX,
     units::Warning,
@@ -46,7 +45,7 @@ use super::{
     restore_limits, warn_if_exposed,
 };
 use crate::args::{Global, RestoreOptions};
-use crate::commands::{protection::Original, reported};
+use crate::commands::protection::Original;
 use crate::failure::{Failure, failed};
 use crate::output::{Output, Print as _, escape, narrate};
 use crate::progress::{Progress, Terminal};
@@ -73,7 +72,6 @@ pub(super) async fn restore(
     let guard = (!skip_users && head.access.enables_authentication()).then(|| Guard::new(secret));
     let (kv, resumed) = Guard::connect(guard.as_ref(), global, patience).await?;
     let global = resumed.as_ref().unwrap_or(global);
-    reach_first_level(&kv).await;
     if guard.is_none() {
         refuse_to_strand_user(&kv).await?;
     }
@@ -119,20 +117,6 @@ struct RestoreJob {
     limits: Arc<[Limit]>,
     /// How long a write waits for the space of an earlier attempt to be freed.
     space_wait: Duration,
-}
-
-/// Raises an unused cluster to the feature level that its nodes are set to start at, since the backup may need all features.
-///
-/// A new cluster does that by itself, but not if its leader has restarted before all nodes were up. If this fails, the restore
-/// reports what it has to leave out.
-async fn reach_first_level(kv: &Client) {
-    let status = kv.cluster().report().await;
-    let wanted = status.nodes.iter().map(|node| reported(node, FIRST_LEVEL)?.parse::<u16>().ok());
-    if let Some(level) = wanted.min().flatten().filter(|level| *level > status.level)
-        && kv.cluster().raise_level(level).await.is_ok()
-    {
-        narrate(&format!("raised the new cluster to feature level {level}"));
-    }
 }
 
 /// Fails if the cluster would reject a key or a value of these sizes, which would otherwise stop the restore halfway.
@@ -237,11 +221,6 @@ impl RestoreJob {
         match self.kv.change_backups(BackupChange::Begin { incarnation, revision }).await {
             Ok(Response::Refused { .. }) => return Err(in_use("one written just now")),
             Ok(_written) => narrate(&format!("started incarnation {}", incarnation.id)),
-            Err(error) if error.kind() == ErrorKind::Unsupported => {
-                self.kv.raise_revision(revision).await.map_err(Failure::Write)?;
-                Warning::OldFeatureLevel.print("below feature level 5, lease ids and JWTs of the old cluster may become valid again",
-                );
-            }
             Err(error) => return Err(Failure::Write(error)),
         }
         Ok(())

@@ -81,7 +81,7 @@ impl AccessRestore {
         Self::plan(global, kv, &revocations).await.map_err(|failure| {
             let Failure::Write(error) = failure else { return failure };
             Failure::Write(error.with_hint(
-                "revoked certificates would be valid again, so restore as an administrator, into a cluster at the newest feature level",
+                "revoked certificates would be valid again, so restore as an administrator",
             ))
         })
     }

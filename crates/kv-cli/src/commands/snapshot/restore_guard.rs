@@ -13,15 +13,9 @@ use kv_types::{
 };
 
 use crate::args::Global;
-use crate::commands::{
-    all_nodes_set, builder, connect, identity::needs_tls, protection::is_open,
-    status::await_catch_up,
-};
+use crate::commands::{all_nodes_set, builder, connect, identity::needs_tls, protection::is_open};
 use crate::failure::{Failure, failed};
 use crate::output::narrate;
-
-/// The feature level at which restoring the users removes [`RESTORE_USER`].
-const LEVEL: u16 = 7;
 
 pub(crate) struct Guard {
     secret: String,
@@ -74,18 +68,10 @@ impl Guard {
     /// # Errors
     /// The guard could not be raised.
     pub(crate) async fn check(global: &Global, kv: &Client) -> Result<bool, Failure> {
-        let mut status = kv.cluster().status().await.map_err(failed)?;
+        let status = kv.cluster().status().await.map_err(failed)?;
         // Under `auth.required`, clients wait, which is better for them than to be denied.
         if !is_open(kv).await? || all_nodes_set(&status, AUTH_REQUIRED) {
             return Ok(false);
-        }
-        // A new cluster raises its level shortly after its first election.
-        status = await_catch_up(kv, status, |it| it.level >= LEVEL).await;
-        if status.level < LEVEL {
-            return Err(unprotected(
-                &format!("the cluster is below feature level {LEVEL}"),
-                "start all nodes, and run `kvctl upgrade finish`, or first enable authentication",
-            ));
         }
         if global.connector.is_none()
             && !global.has_only_sockets()

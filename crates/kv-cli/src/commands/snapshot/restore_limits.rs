@@ -15,7 +15,7 @@ const BATCH_LIMITS: usize = 200;
 pub(super) async fn apply(kv: &Client, saved: &[Limit]) -> Result<(), Error> {
     match send(kv, saved, LimitChange::AddMissing).await {
         Ok(()) => narrate(&format!("restored {}", counted(saved.len() as u64, "limit"))),
-        Err(error) if is_refusal(&error) => {
+        Err(error) if error.kind() == ErrorKind::Denied => {
             Warning::AccessNotRestored.print(format!("the limits are not restored: {error}"))
         }
         Err(error) => return Err(error),
@@ -33,7 +33,9 @@ pub(super) async fn undo(kv: &Client, saved: &[Limit]) -> Result<(), Error> {
         added.retain(|limit| saved.binary_search(limit).is_ok());
         send(kv, &added, LimitChange::Remove).await
     };
-    removed.await.or_else(|error| if is_refusal(&error) { Ok(()) } else { Err(error) })
+    removed
+        .await
+        .or_else(|error| if error.kind() == ErrorKind::Denied { Ok(()) } else { Err(error) })
 }
 
 async fn send(
@@ -45,8 +47,4 @@ async fn send(
         kv.change_limits(change(batch.to_vec())).await?;
     }
     Ok(())
-}
-
-fn is_refusal(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::Denied)
 }

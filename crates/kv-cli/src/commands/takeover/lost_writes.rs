@@ -138,7 +138,7 @@ impl List {
         backup: &FromBackup,
     ) -> Result<(), Failure> {
         let from = Destination::open(destination, terminal())?.with_keys(backup.identities.keys()?);
-        let incarnation = kv.backups().await.map_err(Failure::Read)?.and_then(|it| it.incarnation);
+        let incarnation = kv.backups().await.map_err(Failure::Read)?.incarnation;
         let Some(incarnation) = incarnation.filter(|it| it.origin == IncarnationOrigin::Recovery)
         else {
             return Err(Failure::refused(

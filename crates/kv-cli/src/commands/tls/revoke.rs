@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use kv_net::tls::{Certificate, Holder};
-use kv_types::revocation::{LEVEL, Revocation};
+use kv_types::revocation::Revocation;
 use kv_types::{show_name, unix_ms};
 
 use crate::args::Global;
@@ -21,12 +21,6 @@ pub(super) async fn revoke(
     let kv = builder(global).discover(true).connect_lazily().map_err(Failure::Read)?;
     let access = kv.access().report().await.map_err(Failure::Read)?;
     let status = kv.cluster().report().await;
-    if status.level < LEVEL {
-        return Err(Failure::refused(
-            format!("revoking a certificate needs feature level {LEVEL}"),
-            "start all nodes with this release, and run `kvctl upgrade finish`; or use `tls.crl`",
-        ));
-    }
     // With a clock that is behind, the newest certificates would stay valid.
     let clocks = status.nodes.iter().map(|node| node.details.unix_ms);
     let now_ms = clocks.fold(unix_ms(SystemTime::now()), u64::max);

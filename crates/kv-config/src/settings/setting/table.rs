@@ -5,7 +5,6 @@ use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 use crate::sizing::Sizing;
 use kv_state::{
     OPERATIONS_MAX,
-    level::Level,
     limits::{TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX},
 };
 
@@ -254,15 +253,6 @@ pub static SETTINGS: &[Setting] = &[
         set: |draft, text| { draft.operations.admin_socket = optional_file(text); Ok(()) },
         show: |draft| Some(show_file(draft.operations.admin_socket.as_ref())),
         check: |_draft| None },
-    Setting { name: "node.first-level", flag: "first-level", variable: "KV_FIRST_LEVEL", value_name: "N",
-        help: "Initial feature level of a new cluster",
-        set: |draft, text| {
-            let level = text.trim().parse().map_err(|error| format!("invalid number `{text}`: {error}"))?;
-            draft.operations.first_level = level;
-            Ok(())
-        },
-        show: |draft| Some(draft.operations.first_level.to_string()),
-        check: |draft| outside(draft.operations.first_level, &(1..=Level::NEWEST.get()), |level| level.to_string()) },
     size!("node.memory", "memory", "KV_MEMORY", sizing.memory, Sizing::MEMORY_MIN as u64..=128 * GIB,
         "Memory that determines the default sizes of the request budget, caches and memtables; under a memory limit below 1GiB, the default is half of that limit, but at least 128MiB"),
     count!("node.network-threads", "network-threads", "KV_NETWORK_THREADS", network_threads, 1..=1_024,

@@ -5,7 +5,7 @@
 //! or jumping clock shortens a lease accordingly. An expiry counts once it is committed; uncommitted ones of deposed
 //! leaders have no effect.
 //!
-//! From feature level 2, a lease has a bound in cluster time, which leaders inherit. The clock of an earlier leader may
+//! A lease has a bound in cluster time, which leaders inherit. The clock of an earlier leader may
 //! then have been fast, or have jumped.
 //!
 //! I32 does not depend on responses. A renewal counts once it has reached the leader, and a leader expires only leases
@@ -66,8 +66,6 @@ pub(super) enum End {
 struct Decision {
     at: u64,
     clock: Clock,
-    /// Whether leases have bounds in cluster time.
-    by_cluster_time: bool,
     /// The index that the leader had applied.
     applied: u64,
     /// By lease: when the last renewal had reached it.
@@ -130,16 +128,14 @@ impl LeaseTimes {
         };
         let Some(decision) = self.decided.get(entry) else { return Ok(()) };
         let Promise { sent_at, ttl } = *promise;
-        let Decision { at, clock, by_cluster_time, .. } = decision;
-        let mut passed = clock.passed(sent_at, *at);
-        if *by_cluster_time {
-            let truly = at.saturating_sub(sent_at);
-            // A follower learns of a jump with the leader's next message.
-            let since = sent_at.saturating_sub(HEARD_WITHIN);
-            let jumps = self.jumps.iter().filter(|(jump, _by)| (since..=*at).contains(jump));
-            let fastest = truly * (1_000 + u64::from(CLOCK_DRIFT_MAX)) / 1_000;
-            passed = passed.max(fastest) + jumps.map(|(_at, by)| by).sum::<u64>();
-        }
+        let Decision { at, clock, .. } = decision;
+        let truly = at.saturating_sub(sent_at);
+        // A follower learns of a jump with the leader's next message.
+        let since = sent_at.saturating_sub(HEARD_WITHIN);
+        let jumps = self.jumps.iter().filter(|(jump, _by)| (since..=*at).contains(jump));
+        let fastest = truly * (1_000 + u64::from(CLOCK_DRIFT_MAX)) / 1_000;
+        let passed =
+            clock.passed(sent_at, *at).max(fastest) + jumps.map(|(_at, by)| by).sum::<u64>();
         require!(
             passed >= ttl,
             "I27: lease {lease} expires {passed} µs after a request that was promised {ttl} µs"
@@ -180,8 +176,7 @@ impl Checkers {
     pub fn decided(&mut self, pos: LogPos, applied: LogIndex, at: u64, clock: &Clock) {
         let (index, term, applied) = (pos.index.0, pos.term.0, applied.0);
         let renewed = self.leases.renewed.get(&term).cloned().unwrap_or_default();
-        let by_cluster_time = self.model.level() > 1;
-        let decision = || Decision { at, clock: clock.clone(), by_cluster_time, applied, renewed };
+        let decision = || Decision { at, clock: clock.clone(), applied, renewed };
         self.leases.decided.entry((index, term)).or_insert_with(decision);
     }
 
@@ -197,10 +192,10 @@ mod tests {
 
     const SECOND: u64 = 1_000_000;
 
-    /// Checks a one-second lease that was requested at 2 s and expired at 3 s by a node with this clock.
+    /// Checks a two-second lease that was requested at 2 s and expired at 3 s by a node with this clock.
     fn ended_by(clock: &Clock) -> Checked {
         let mut times = LeaseTimes::default();
-        times.promised.insert(7, Promise { sent_at: 2 * SECOND, ttl: SECOND });
+        times.promised.insert(7, Promise { sent_at: 2 * SECOND, ttl: 2 * SECOND });
         times.decided.insert((5, 1), decision(clock));
         times.end(5, 1, &[7])
     }
@@ -208,7 +203,7 @@ mod tests {
     /// Returns a decision at 3 s by a leader that has applied index 3.
     fn decision(clock: &Clock) -> Decision {
         let (clock, renewed) = (clock.clone(), BTreeMap::new());
-        Decision { at: 3 * SECOND, clock, by_cluster_time: false, applied: 3, renewed }
+        Decision { at: 3 * SECOND, clock, applied: 3, renewed }
     }
 
     #[test]
@@ -233,9 +228,9 @@ mod tests {
 
     #[test]
     fn i27_fires_when_a_lease_expires_early() {
-        let exact = Clock::new(0, 77, 1_000);
+        let exact = Clock::new(0, 77, 2_000);
         assert_eq!(ended_by(&exact), Ok(()));
-        let slow = Clock::new(0, 77, 999);
+        let slow = Clock::new(0, 77, 1_999);
         assert!(ended_by(&slow).unwrap_err().starts_with("I27:"), "too early by its own clock");
         let mut jumps = slow.clone();
         jumps.jump(2 * SECOND + 1, 2_000);

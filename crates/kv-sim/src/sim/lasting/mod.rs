@@ -21,7 +21,7 @@ use self::faults::{Faults, Forecast};
 pub(super) use self::samples::Samples;
 use self::samples::{Kind, Sample};
 use super::coverage::Counts;
-use super::plan::{Plan, PlannedTask, Span, TaskKind};
+use super::plan::{Plan, Span};
 use super::quiet::check_equal;
 use super::random::Random;
 use super::world::World;
@@ -80,9 +80,6 @@ fn draw_plan(random: &mut Random) -> Plan {
     (plan.clients, plan.watchers, plan.operations) = (0, 0, u64::MAX);
     plan.mix.chosen_leases = true;
     plan.releases = vec![Level::NEWEST];
-    // An impatient operator may give up before it has found the leader.
-    let finish = |at| PlannedTask { at: at * SECOND, kind: TaskKind::Finish, seed: random.any() };
-    plan.tasks = (1..=3).map(finish).collect();
     plan.fault_time = GRACE;
     plan.attempt_timeout = Span { min: SECOND, max: TIMEOUT };
     plan.breaks_noticed = *random.pick(&[0, 1_000]);

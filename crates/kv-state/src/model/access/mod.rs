@@ -56,7 +56,6 @@ pub use self::needs::{Keys, Need, leases_used, needs, needs_of_ordered};
 pub use self::tokens::EXTENSIONS_MAX;
 pub(crate) use self::{rejection::Rejection, tokens::Extensions};
 pub use crate::command::access_change::check_change;
-pub use crate::level::level_of;
 pub use crate::user::{Author, NOBODY, Rules, SUPERUSER, UserId};
 
 /// The first byte of the keys of these rows.

@@ -3,7 +3,7 @@
 use kv_types::{AccessChange, Secret};
 
 use super::*;
-use crate::level::Level;
+use crate::level::{Level, level_of};
 
 fn keys(start: &'static str, end: Option<&'static str>) -> KeyRange {
     let bytes = |text: &'static str| Bytes::from_static(text.as_bytes());
