@@ -1,17 +1,17 @@
 //! Parses and formats points in the history: revisions, and times as people write them.
 
-use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use jiff::{
+    Timestamp, ToSpan as _,
+    civil::{Date, DateTime, Time},
+    tz::{AmbiguousOffset, TimeZone},
+};
 use kv_client::{
     Client,
     tools::{Point, system_time},
 };
-
-use chrono::{
-    DateTime, Days, FixedOffset, Local, LocalResult, NaiveDate, NaiveDateTime, NaiveTime,
-    SecondsFormat, TimeZone, Utc,
-};
+use kv_types::units::{show_utc, timestamp};
 
 /// How far a time may be ahead of this machine's clock, since it may come from the cluster's.
 const SKEW_MAX: Duration = Duration::from_secs(60);
@@ -57,10 +57,10 @@ pub(crate) fn point(text: &str) -> Result<When, String> {
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         return text.parse().map(When::Revision).map_err(|error| error.to_string());
     }
-    let now = Local::now();
-    match parse_time(text, &now, check_time_zone)? {
-        When::Time(time) if time > SystemTime::from(now) + SKEW_MAX => {
-            Err(format!("that is in the future: it is {}", format_time(now.into())))
+    let now = SystemTime::now();
+    match parse_time(text, now, local_zone())? {
+        When::Time(time) if time > now + SKEW_MAX => {
+            Err(format!("that is in the future: it is {}", format_time(now)))
         }
         when @ (When::Revision(_) | When::Time(_) | When::Ago(_)) => Ok(when),
     }
@@ -76,121 +76,95 @@ pub(crate) fn nonzero_point(text: &str) -> Result<When, String> {
 /// Parses the end of a period. A local time stands for the whole second, minute or day that it names.
 pub(crate) fn end_point(text: &str) -> Result<When, String> {
     Ok(match point(text)? {
-        When::Time(start) => When::Time(end_of(text, start, &Local)),
+        When::Time(start) => When::Time(end_of(text, start)),
         when @ (When::Revision(_) | When::Ago(_)) => when,
     })
 }
 
-fn end_of<Tz: TimeZone>(text: &str, start: SystemTime, zone: &Tz) -> SystemTime {
+fn end_of(text: &str, start: SystemTime) -> SystemTime {
     let last = text.trim().rsplit([' ', 'T']).next().unwrap_or_default();
-    let is = |format| NaiveTime::parse_from_str(last, format).is_ok();
-    let date = |time| utc(time).with_timezone(zone).date_naive();
+    let is = |format| Time::strptime(format, last).is_ok();
+    let day = timestamp(start).to_zoned(TimeZone::system());
     let next = if is("%T") {
         start + Duration::from_secs(1)
     } else if is("%R") {
         start + Duration::from_secs(60)
-    } else if date_and_time(last, date(start)).is_some() {
-        // A day on which the clocks change is longer or shorter, by a multiple of half an hour.
-        let mut half_hours = (1..100).map(|count| start + Duration::from_secs(30 * 60) * count);
-        half_hours.find(|time| date(*time) > date(start)).unwrap_or(start)
+    } else if date_and_time(last, day.date()).is_some() {
+        day.tomorrow().and_then(|it| it.start_of_day()).map_or(start, SystemTime::from)
     } else {
         return start;
     };
     next - Duration::from_millis(1)
 }
 
-/// Rejects a `TZ` such as `Europe/Berln` or `PST`, which would silently mean another zone.
-fn check_time_zone() -> Result<(), String> {
-    match std::env::var("TZ") {
-        Ok(zone) if !is_time_zone(&zone) => {
+/// Returns this machine's time zone. A `TZ` such as `Europe/Berln` or `PST` is an error, since it would silently mean UTC.
+fn local_zone() -> Result<TimeZone, String> {
+    TimeZone::try_system().or_else(|_unknown| match std::env::var("TZ") {
+        Ok(zone) => {
             Err(format!("TZ={zone} is not a known time zone: correct it, or install tzdata"))
         }
-        Ok(_) | Err(_) => Ok(()),
-    }
+        Err(_) => Ok(TimeZone::UTC),
+    })
 }
 
-fn is_time_zone(zone: &str) -> bool {
-    const DATABASES: [&str; 3] = ["/usr/share/zoneinfo", "/share/zoneinfo", "/etc/zoneinfo"];
-    let name = zone.trim_start_matches(':');
-    // A POSIX zone states its offset. Its rules, after a comma, may have slashes too.
-    let offset = name.split(',').next().unwrap_or_default();
-    let is_posix = offset.contains(|it: char| it.is_ascii_digit()) && !offset.contains('/');
-    is_posix
-        || ["", "UTC", "GMT", "localtime"].contains(&name)
-        || DATABASES.iter().any(|it| Path::new(it).join(name).is_file())
-}
-
-/// Parses a time. One without an offset is in the time zone of `now`, if `check_zone` accepts that, and one without a date is
-/// its latest occurrence.
-fn parse_time<Tz: TimeZone>(
-    text: &str,
-    now: &DateTime<Tz>,
-    check_zone: fn() -> Result<(), String>,
-) -> Result<When, String> {
-    if let Some(time) = with_offset(text) {
+/// Parses a time. One without an offset needs the `zone`, and one without a date is its latest occurrence.
+fn parse_time(text: &str, now: SystemTime, zone: Result<TimeZone, String>) -> Result<When, String> {
+    // The offset may follow a space, as in the output of `git log` and `psql`.
+    if let Ok(time) = text.replacen(' ', "T", 1).replace(' ', "").parse::<Timestamp>() {
         return Ok(When::Time(time.into()));
     }
     if let Some(text) = text.strip_suffix("UTC") {
-        return parse_time(text.trim_end(), &now.to_utc(), || Ok(()));
+        return parse_time(text.trim_end(), now, Ok(TimeZone::UTC));
     }
+    let local_now = zone.as_ref().unwrap_or(&TimeZone::UTC).to_datetime(timestamp(now));
     let local = if let Some(time) = time_of_day(text) {
-        let today = now.date_naive().and_time(time);
-        if today <= now.naive_local() + SKEW_MAX { today } else { today - Days::new(1) }
-    } else if let Some(local) = date_and_time(text, now.date_naive()) {
+        let today = local_now.date().to_datetime(time);
+        if today <= local_now + SKEW_MAX { today } else { today - 1.day() }
+    } else if let Some(local) = date_and_time(text, local_now.date()) {
         local
     } else {
         let age = text.trim_suffix("ago").trim_end();
         return Ok(When::Ago(kv_types::units::duration(age).map_err(|_not_a_duration| EXAMPLES)?));
     };
-    check_zone()?;
-    match now.timezone().from_local_datetime(&local) {
-        LocalResult::Single(time) => Ok(When::Time(time.into())),
-        LocalResult::Ambiguous(one, other) => {
-            let [one, other] =
-                [one, other].map(|it| it.to_rfc3339_opts(SecondsFormat::AutoSi, false));
-            Err(format!("{local} occurred twice when the clocks changed: use {one} or {other}"))
+    let (time, shown) = (zone?.to_ambiguous_timestamp(local), local.strftime("%F %T"));
+    match time.offset() {
+        AmbiguousOffset::Unambiguous { .. } => {
+            Ok(When::Time(time.unambiguous().map_err(|_out_of_range| EXAMPLES)?.into()))
         }
-        LocalResult::None => Err(format!("{local} was skipped when the clocks changed")),
+        AmbiguousOffset::Fold { before, after } => {
+            let [one, other] = [before, after].map(|offset| {
+                offset.to_timestamp(local).unwrap_or_default().display_with_offset(offset)
+            });
+            Err(format!("{shown} occurred twice when the clocks changed: use {one} or {other}"))
+        }
+        AmbiguousOffset::Gap { .. } => Err(format!("{shown} was skipped when the clocks changed")),
     }
 }
 
-/// Parses a date and a time with an offset, which may follow a space, as in the output of `git log` and `psql`.
-fn with_offset(text: &str) -> Option<DateTime<FixedOffset>> {
-    let joined = text.replacen(' ', "T", 1).replace(' ', "");
-    let mut formats = ["%FT%T%.f%#z", "%FT%R%#z"].into_iter();
-    let rfc_3339 = DateTime::parse_from_rfc3339(text).ok();
-    rfc_3339.or_else(|| formats.find_map(|it| DateTime::parse_from_str(&joined, it).ok()))
+fn time_of_day(text: &str) -> Option<Time> {
+    ["%R", "%T%.f"].iter().find_map(|format| Time::strptime(format, text).ok())
 }
 
-fn time_of_day(text: &str) -> Option<NaiveTime> {
-    ["%R", "%T%.f"].iter().find_map(|format| NaiveTime::parse_from_str(text, format).ok())
-}
-
-fn date_and_time(text: &str, today: NaiveDate) -> Option<NaiveDateTime> {
+fn date_and_time(text: &str, today: Date) -> Option<DateTime> {
     let (date, time) = text.split_once([' ', 'T']).unwrap_or((text, "00:00"));
     let date = match date {
         "today" => today,
-        "yesterday" => today.pred_opt()?,
+        "yesterday" => today.yesterday().ok()?,
         // With a shorter year, the order of the fields would be a guess.
-        date if date.find('-') == Some(4) => date.parse().ok()?,
+        date if date.find('-') == Some(4) => Date::strptime("%F", date).ok()?,
         _ => return None,
     };
-    Some(date.and_time(time_of_day(time.trim_start())?))
-}
-
-fn utc(time: SystemTime) -> DateTime<Utc> {
-    let unix_ms = i64::try_from(kv_types::unix_ms(time)).ok();
-    unix_ms.and_then(DateTime::from_timestamp_millis).unwrap_or_default()
+    Some(date.to_datetime(time_of_day(time.trim_start())?))
 }
 
 /// Formats a time in RFC 3339, in the local time zone. The result parses as the same [`When`].
 pub(crate) fn format_time(time: SystemTime) -> String {
-    utc(time).with_timezone(&Local).to_rfc3339_opts(SecondsFormat::Millis, true)
+    kv_backup::continuous::time_text(kv_types::unix_ms(time))
 }
 
 /// Like [`format_time`], in UTC, for output that programs read.
 pub(crate) fn format_utc(time: SystemTime) -> String {
-    utc(time).to_rfc3339_opts(SecondsFormat::Millis, true)
+    show_utc(time, 3)
 }
 
 #[cfg(test)]
@@ -199,8 +173,9 @@ mod tests {
 
     #[test]
     fn times_are_local_and_in_the_past() {
-        let now = DateTime::parse_from_rfc3339("2026-03-01T10:00:00+02:00").unwrap();
-        let parsed = |text| match parse_time(text, &now, || Ok(()))?.relative_to(now.into()) {
+        let now = "2026-03-01T10:00:00+02:00".parse::<Timestamp>().unwrap().into();
+        let zone = || Ok(TimeZone::fixed(jiff::tz::offset(2)));
+        let parsed = |text| match parse_time(text, now, zone())?.relative_to(now) {
             Point::Time(time) => Ok(format_utc(time)),
             Point::Revision(_) => Err(text.to_owned()),
         };
@@ -252,13 +227,21 @@ mod tests {
     }
 
     #[test]
-    fn a_time_zone_needs_a_file_or_an_offset() {
-        for zone in ["", "UTC", "UTC0", "PST8PDT", "<+03>-3", "CET-1CEST,M3.5.0,M10.5.0/3"] {
-            assert!(is_time_zone(zone), "{zone}");
-        }
-        for zone in ["PST", "Berlin", "Europe/Berln", "Etc/GMT+99"] {
-            assert!(!is_time_zone(zone), "{zone}");
-        }
+    fn a_change_of_the_clocks_is_never_guessed() {
+        let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        let error = |text| parse_time(text, SystemTime::now(), Ok(berlin.clone())).unwrap_err();
+        assert!(error("2026-03-29 02:30").contains("was skipped"));
+        assert!(
+            error("2026-10-25 02:30")
+                .ends_with("use 2026-10-25T02:30:00+02:00 or 2026-10-25T02:30:00+01:00")
+        );
+    }
+
+    #[test]
+    fn only_local_times_need_a_time_zone() {
+        let parsed = |text| parse_time(text, SystemTime::now(), Err("unknown".to_owned()));
+        assert_eq!(parsed("09:10"), Err("unknown".to_owned()));
+        assert!(["2h", "09:10 UTC", "2026-02-03T09:10Z"].into_iter().all(|it| parsed(it).is_ok()));
     }
 
     #[test]

@@ -4,7 +4,8 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use kv_types::{
-    AdminRequest, AdminResponse, Change, Response, STAMPS_MAX, WireStamp, from_unix_ms, unix_ms,
+    AdminRequest, AdminResponse, Change, Response, STAMPS_MAX, WireStamp, from_unix_ms,
+    units::show_utc, unix_ms,
 };
 
 use crate::client::Client;
@@ -180,5 +181,5 @@ pub fn system_time(unix_ms: u64) -> SystemTime {
 }
 
 fn shown(time: SystemTime) -> String {
-    humantime::format_rfc3339_millis(system_time(unix_ms(time))).to_string()
+    show_utc(system_time(unix_ms(time)), 3)
 }

@@ -48,7 +48,7 @@ mod verify;
 
 use std::time::Duration;
 
-use chrono::{DateTime, Local, SecondsFormat};
+use jiff::tz::TimeZone;
 use kv_client::tools::system_time;
 use kv_types::unix_ms;
 
@@ -75,6 +75,9 @@ fn millis(duration: Duration) -> u64 {
 /// Formats a time for messages, in the local time zone.
 #[must_use]
 pub fn time_text(unix_ms: u64) -> String {
-    let time = DateTime::from_timestamp_millis(i64::try_from(unix_ms).unwrap_or(i64::MAX));
-    time.unwrap_or_default().with_timezone(&Local).to_rfc3339_opts(SecondsFormat::Millis, true)
+    let time = kv_types::units::timestamp(system_time(unix_ms));
+    match TimeZone::system().to_offset(time) {
+        offset if offset.is_zero() => format!("{time:.3}"),
+        offset => format!("{:.3}", time.display_with_offset(offset)),
+    }
 }

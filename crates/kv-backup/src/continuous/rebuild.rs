@@ -5,6 +5,7 @@
 use std::pin::pin;
 
 use futures::StreamExt as _;
+use kv_types::units::show_utc;
 
 use super::catalog::{Catalog, checked, readable};
 use super::destination::Destination;
@@ -94,7 +95,7 @@ fn merge(
     mut head: Head,
     time_ms: u64,
 ) -> Result<Rebuilt, BackupError> {
-    head.created = humantime::format_rfc3339_seconds(system_time(time_ms)).to_string();
+    head.created = show_utc(system_time(time_ms), 0);
     let snapshot = Input::temporary(format!("the state at revision {}", head.revision))?;
     let totals = overlay.apply(base, &head, &snapshot)?;
     Ok(Rebuilt { snapshot, head, totals, time_ms })

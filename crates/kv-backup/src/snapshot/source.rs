@@ -12,7 +12,9 @@ use kv_client::{
     Client, all,
     tools::{LeaseHistory as _, system_time},
 };
-use kv_types::{IMPORT_MARKER, Protection, RESTORE_MARKER, health::Health, unix_ms};
+use kv_types::{
+    IMPORT_MARKER, Protection, RESTORE_MARKER, health::Health, units::show_utc, unix_ms,
+};
 
 use super::{Head, Record, SavedAccess};
 use crate::error::BackupError;
@@ -55,7 +57,7 @@ impl Source {
         let any = |needs: fn(Protection) -> bool| {
             status.nodes.iter().any(|it| needs(it.details.protection))
         };
-        let created = humantime::format_rfc3339_seconds(system_time(now_ms)).to_string();
+        let created = show_utc(system_time(now_ms), 0);
         Ok(Self {
             kv: kv.with_held_history(),
             written_ms: written_at(kv, revision).await?,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kv_formats::jsonl::Object;
-use kv_types::LeaseStatus;
+use kv_types::{LeaseStatus, units::show_duration};
 
 use super::client;
 use super::keys::print_conditional;
@@ -33,7 +33,7 @@ pub(crate) async fn lease(global: &Global, args: Lease) -> Result<(), Failure> {
                 output.line(&match output.format() {
                     Format::Json => described(*id, ttl).to_line(),
                     Format::Plain | Format::Raw => format!("{id}\t{}", ttl.as_millis()),
-                    Format::Table => format!("{id}   {}", humantime::format_duration(ttl)),
+                    Format::Table => format!("{id}   {}", show_duration(ttl)),
                 })?;
             }
             output.flush()?;
@@ -58,8 +58,7 @@ pub(crate) async fn lease(global: &Global, args: Lease) -> Result<(), Failure> {
             if output.format() == Format::Table {
                 let row = |it: &LeaseStatus| {
                     let times = [it.ttl_ms, it.left_ms].map(Duration::from_millis);
-                    let [ttl, left] =
-                        times.map(|time| humantime::format_duration(time).to_string());
+                    let [ttl, left] = times.map(show_duration);
                     vec![it.lease.to_string(), ttl, left]
                 };
                 output.table(&["lease", "ttl", "expires in"], leases.iter().map(row).collect())?;

@@ -17,7 +17,10 @@ use bytes::Bytes;
 use kv_client::LockGuard;
 use kv_formats::jsonl::Object;
 use kv_runtime::ignores_hangup;
-use kv_types::KeyValue;
+use kv_types::{
+    KeyValue,
+    units::{show_duration, show_utc},
+};
 use rustix::process::Signal;
 use serde_json::Value;
 use tokio::process::Command;
@@ -73,7 +76,7 @@ pub(crate) async fn lock(global: &Global, args: Lock) -> Result<(), Failure> {
     if let Err(error) = guard.release().await {
         narrate(&format!(
             "the lock could not be released, and expires within {}: {error}",
-            humantime::format_duration(ttl)
+            show_duration(ttl)
         ));
     }
     ended
@@ -134,7 +137,7 @@ async fn acquire(
     })?;
     acquired.inspect_err(|failure| {
         if let (Failure::No, Some(wait)) = (failure, args.wait) {
-            let waited = humantime::format_duration(wait);
+            let waited = show_duration(wait);
             narrate(&format!(
                 "lock {shown} was still held after {waited}; `kvctl locks` shows by whom"
             ));
@@ -207,7 +210,7 @@ fn identify(args: &Lock) -> String {
     let object = Object::new()
         .with("host", &*host.nodename().to_string_lossy())
         .with("process", std::process::id())
-        .with("since", humantime::format_rfc3339_seconds(SystemTime::now()).to_string());
+        .with("since", show_utc(SystemTime::now(), 0));
     match args.command.first() {
         Some(program) => object.with("command", &*program.to_string_lossy()).to_line(),
         None => object.to_line(),

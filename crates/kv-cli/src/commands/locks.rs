@@ -9,7 +9,10 @@ use kv_client::{
     tools::{Kind, queues},
 };
 use kv_formats::jsonl::Object;
-use kv_types::{KeyValue, units::Warning};
+use kv_types::{
+    KeyValue,
+    units::{Warning, show_duration},
+};
 
 use super::client;
 use super::lock::{client_and_time, describe_client, is_own};
@@ -76,10 +79,8 @@ async fn list(global: &Global, kv: &Client) -> Result<(), Failure> {
                     if kind == "etcd" { "\tetcd" } else { "" }
                 ))?,
                 Format::Table => {
-                    let left = left_ms.map_or_else(
-                        || "never".to_owned(),
-                        |ms| humantime::format_duration(ceil_seconds(ms)).to_string(),
-                    );
+                    let left = left_ms
+                        .map_or_else(|| "never".to_owned(), |ms| show_duration(ceil_seconds(ms)));
                     let (client, since) = client_and_time(&entry.value);
                     let since = since.unwrap_or_else(|| "-".to_owned());
                     rows.push(vec![

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
+use kv_types::units::show_utc;
 use serde_json::Value as Json;
 
 use crate::kubernetes::{
@@ -171,7 +172,7 @@ fn time(message: &[u8]) -> Option<String> {
     let nanos = Some(wire::number(message, 2).unwrap_or(0)).filter(|it| *it < 1_000_000_000)?;
     let time = UNIX_EPOCH + Duration::from_secs(seconds) + Duration::from_nanos(nanos);
     Some(match nanos {
-        0 => humantime::format_rfc3339_seconds(time).to_string(),
-        _ => humantime::format_rfc3339_micros(time).to_string(),
+        0 => show_utc(time, 0),
+        _ => show_utc(time, 6),
     })
 }

@@ -3,7 +3,7 @@
 use kv_state::audit::{Action, AppliedCommand, AuditOutcome, WriteSummary};
 use kv_types::{
     AccessChange, AdminRequest, BackupRequest, KeyRange, MemberChange, Permission, Request,
-    WriteOperation,
+    WriteOperation, units::show_utc,
 };
 use serde_json::{Map, Value, json};
 
@@ -220,7 +220,7 @@ impl Record {
     }
 
     pub(super) fn into_line(self, node: u64) -> String {
-        let time = humantime::format_rfc3339_millis(kv_runtime::wall_clock()).to_string();
+        let time = show_utc(kv_runtime::wall_clock(), 3);
         let line = Value::Object(self.with("time", time).with("node", node).0).to_string();
         format!("{}\n", kv_types::units::sanitize_json(&line))
     }

@@ -17,10 +17,10 @@ mod controls;
 mod count;
 mod duration;
 mod endpoint;
-mod number;
 #[cfg(test)]
 mod properties;
 mod size;
+mod time;
 mod warning;
 
 pub use self::controls::{is_control, replace_controls, sanitize_json};
@@ -28,4 +28,5 @@ pub use self::count::counted;
 pub use self::duration::{duration, go_duration, show_duration};
 pub use self::endpoint::{CLIENT_PORT, Endpoint, endpoints, endpoints_with_default_port};
 pub use self::size::{show_size, size};
+pub use self::time::{show_utc, timestamp};
 pub use self::warning::Warning;

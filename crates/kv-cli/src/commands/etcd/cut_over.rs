@@ -8,7 +8,7 @@ use etcd_wire::messages::AlarmAction;
 use futures::FutureExt as _;
 use kv_backup::snapshot::counts;
 use kv_client::{Client, Effect, Error, ErrorKind};
-use kv_types::units::Warning;
+use kv_types::units::{Warning, show_duration};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Child;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -148,10 +148,7 @@ impl<'a> CutOver<'a> {
             let fence = self.prepare(&mut follower).await?;
             let switched = timeout(self.limit, self.switch(fence, &mut follower, &users)).await;
             let switched = switched.map_err(|_elapsed| {
-                let message = format!(
-                    "the cut-over took more than {}",
-                    humantime::format_duration(self.limit)
-                );
+                let message = format!("the cut-over took more than {}", show_duration(self.limit));
                 let hint = "check both clusters, or allow a longer pause with --timeout";
                 Failure::Import(Error::new(ErrorKind::Timeout, Effect::None, message, hint))
             });

@@ -28,7 +28,10 @@ use kv_client::{
     tools::{Copy, FIRST_REVISION, HOLD_TTL},
 };
 use kv_formats::jsonl::Object;
-use kv_types::{LEASE_HOLD, units::counted};
+use kv_types::{
+    LEASE_HOLD,
+    units::{counted, show_duration},
+};
 
 use self::compare::{Difference, compare};
 use self::cut_over::{CutOver, Switched, until_signalled};
@@ -259,7 +262,7 @@ impl<'a> Import<'a> {
 fn explain_leases() {
     narrate(&format!(
         "leases do not expire until a client writes a key, or for {}; then each has its full TTL",
-        humantime::format_duration(HOLD_TTL)
+        show_duration(HOLD_TTL)
     ));
 }
 

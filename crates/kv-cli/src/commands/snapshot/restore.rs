@@ -197,7 +197,7 @@ impl RestoreJob {
         current: u64,
         margin: Option<u64>,
     ) -> Result<(), Failure> {
-        let created_ms = humantime::parse_rfc3339(&head.created).map_or(0, unix_ms);
+        let created_ms = head.created.parse::<jiff::Timestamp>().map_or(0, |it| unix_ms(it.into()));
         let saved = restores.map_or((head.revision, created_ms), |it| it.saved);
         let reached = head.revision.max(saved.0);
         let incarnation = Incarnation {
