@@ -6,7 +6,8 @@ use std::{
 };
 
 use kv_config::tls::{TlsConfig, system_cas};
-use kv_net::tls::{Identity, host_of, self_sign};
+use kv_net::tls::{Identity, self_sign};
+use kv_types::units::host_of;
 use lsm_store::vfs::{RealVfs, create_dir_durable};
 
 use super::translation::Translation;
@@ -162,8 +163,7 @@ fn self_signed(
         to.error(VALIDITY, format!("invalid validity {years}: expected 1 to 1000 years"));
     }
     let urls = to.text(urls);
-    let hosts =
-        urls.split(',').filter(|url| url.starts_with("http")).map(|url| host_of(url).to_owned());
+    let hosts = urls.split(',').filter(|url| url.starts_with("http")).map(|url| host_of(url));
     let made = SelfSigned {
         directory: data_dir.join("fixtures").join(port),
         hosts: hosts.collect(),

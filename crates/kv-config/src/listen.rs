@@ -1,5 +1,6 @@
 //! [`ListenConfig`]: lists of listeners, each an address or a URL as in etcd's `--listen-client-urls`.
 
+use kv_types::units::Address;
 use std::{
     fmt,
     net::{Ipv4Addr, SocketAddr},
@@ -152,13 +153,12 @@ fn tcp(text: &str) -> Option<ListenSocket> {
     if let Ok(address) = text.parse() {
         return Some(ListenSocket::Ip(address));
     }
-    let (host, port) = text.rsplit_once(':')?;
-    let port = port.parse().ok()?;
+    let address = text.parse::<Address>().ok().filter(|it| it.ip().is_none())?;
+    let (host, port) = (address.host(), address.port());
     if host == "localhost" {
         return Some(ListenSocket::Ip((Ipv4Addr::LOCALHOST, port).into()));
     }
-    let is_name = host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
-        && host.bytes().any(|byte| byte.is_ascii_alphabetic());
+    let is_name = host.bytes().any(|byte| byte.is_ascii_alphabetic());
     is_name.then(|| ListenSocket::Host(host.to_owned(), port))
 }
 

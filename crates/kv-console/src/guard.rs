@@ -10,6 +10,7 @@ use hyper::{
     header::{CONTENT_SECURITY_POLICY, HOST, HeaderValue, ORIGIN, REFERRER_POLICY},
 };
 use kv_service::NodeView;
+use kv_types::units::host_of;
 
 use crate::response::{HttpResponse, TEXT, reply};
 
@@ -27,14 +28,14 @@ pub(super) fn restrict(headers: &mut HeaderMap) {
 /// Refuses a host name that is not the cluster's. With DNS rebinding, another site's name resolves to this node, and
 /// the browser takes that site's pages for the same origin.
 pub(super) fn refuse_host<B>(view: &NodeView, request: &Request<B>) -> Option<HttpResponse> {
-    let name = without_port(host(request));
+    let name = &host_of(host(request));
     let membership = view.membership();
     let members = membership.nodes().values();
     let mut addresses = members.flat_map(|node| [&node.client_addr, &node.peer_addr]);
     let is_own = name.eq_ignore_ascii_case("localhost")
-        || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+        || name.parse::<IpAddr>().is_ok()
         || view.settings().http_hosts.iter().any(|own| own.eq_ignore_ascii_case(name))
-        || addresses.any(|address| without_port(address).eq_ignore_ascii_case(name));
+        || addresses.any(|address| host_of(address).eq_ignore_ascii_case(name));
     let reason = "this name is not one of the cluster: use the address of a node, or add the name to `http.hosts`\n";
     (!is_own).then(|| reply(StatusCode::FORBIDDEN, TEXT, reason))
 }
@@ -82,13 +83,6 @@ fn host<B>(request: &Request<B>) -> &str {
     header.or_else(|| Some(request.uri().authority()?.as_str())).unwrap_or_default()
 }
 
-fn without_port(address: &str) -> &str {
-    match address.rsplit_once(':') {
-        Some((host, port)) if port.bytes().all(|it| it.is_ascii_digit()) => host,
-        Some(_) | None => address,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -98,7 +92,7 @@ mod tests {
         for (address, host) in
             [("a.b:80", "a.b"), ("a.b", "a.b"), ("[::1]:80", "[::1]"), ("[::1]", "[::1]")]
         {
-            assert_eq!(without_port(address), host);
+            assert_eq!(host_of(address), host);
         }
     }
 }

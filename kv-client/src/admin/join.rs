@@ -45,7 +45,7 @@ fn listen_address(address: &str) -> String {
     if address.parse::<std::net::SocketAddr>().is_ok() {
         return address.to_owned();
     }
-    let port = address.rsplit_once(':').map_or("0", |(_host, port)| port);
+    let port = address.parse().map_or(0, |it: kv_types::units::Address| it.port());
     format!("0.0.0.0:{port}")
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use kv_types::units::Address;
 
 use super::duration;
 
@@ -151,11 +152,7 @@ pub(crate) struct Addresses {
 }
 
 fn addresses(text: &str) -> Result<Addresses, String> {
-    let is_address = |text: &str| {
-        text.rsplit_once(':').is_some_and(|(host, port)| {
-            !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0)
-        })
-    };
+    let is_address = |text| Address::to_dial(text).is_ok();
     match text.split_once('/') {
         Some((peer, client)) if is_address(peer) && is_address(client) => {
             Ok(Addresses { peer: peer.to_owned(), client: client.to_owned() })

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use kv_net::tls::host_of;
+use kv_types::units::host_of;
 use raft_core::NodeId;
 
 #[derive(Subcommand, Debug)]
@@ -110,7 +110,7 @@ fn host(text: &str) -> Result<String, String> {
     };
     let is_name = host.trim_prefix("*.").split('.').all(is_label);
     match is_name || host.parse::<std::net::IpAddr>().is_ok() {
-        true => Ok(host.to_owned()),
+        true => Ok(host),
         false => Err(format!("{text:?} has no host name or IP address")),
     }
 }

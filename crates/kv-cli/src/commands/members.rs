@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 use futures::future::try_join_all;
 use kv_client::{Client, Effect, Error, ErrorKind, NewMember, join_command};
 use kv_formats::jsonl::Object;
-use kv_net::tls::{host_of, is_loopback};
+use kv_net::tls::is_loopback;
 use kv_types::{
     MemberStatus,
     reported_settings::{INSECURE, TLS_REQUIRED},
+    units::host_of,
 };
 
 use super::{client, protection::has_open_peer_port, reported, shrink::shrink, takeover};

@@ -3,6 +3,8 @@
 //! If any server cannot be inspected (another machine, operating system or user), the result is unknown rather than
 //! partial.
 
+use kv_net::tls::is_loopback;
+use kv_types::units::Address;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::IpAddr;
@@ -62,10 +64,7 @@ impl Servers {
 }
 
 fn local_port(address: &str) -> Option<u16> {
-    let (host, port) = address.rsplit_once(':')?;
-    let is_local = host == "localhost"
-        || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|host| host.is_loopback());
-    if is_local { port.parse().ok() } else { None }
+    Some(Address::to_dial(address).ok()?.port()).filter(|_| is_loopback(address))
 }
 
 /// Returns the listening sockets on these ports, keyed by their link target in `/proc/PID/fd`.

@@ -3,7 +3,7 @@
 use std::{fmt, net::IpAddr, path::Path, time::Duration};
 
 use aws_lc_rs::digest::{SHA256, digest};
-use kv_types::revocation::Subject;
+use kv_types::{revocation::Subject, units::host_of};
 use rustls::{
     CertificateError,
     pki_types::{CertificateDer, ServerName},
@@ -143,20 +143,6 @@ impl fmt::Debug for Certificate {
 pub fn is_loopback(address: &str) -> bool {
     let host = host_of(address);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
-}
-
-/// Returns the host of `address`, which is a host, `host:port` or a URL. An IPv6 address loses its brackets.
-#[must_use]
-pub fn host_of(address: &str) -> &str {
-    let address = address.split_once("://").map_or(address, |(_scheme, rest)| rest);
-    let address = address.split_once('/').map_or(address, |(authority, _path)| authority);
-    if address.parse::<IpAddr>().is_ok() {
-        return address;
-    }
-    match address.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-        Some((host, _port)) => host,
-        None => address.rsplit_once(':').map_or(address, |(host, _port)| host),
-    }
 }
 
 /// The period in which a certificate is valid, in Unix seconds.

@@ -3,13 +3,13 @@
 use std::{io, path::Path, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use kv_types::units::host_of;
 use raft_core::NodeId;
 use rustls::{ClientConfig, client::Resumption, pki_types::ServerName};
 
 use super::{
     Holder, Identity, Protocols, TlsError, Verifier, explain,
     files::{parse_certificates, unusable},
-    host_of,
     reload::{Build, Reload},
     roots::Side,
     verifier::{ServerVerifier, established},
@@ -160,7 +160,7 @@ impl TlsConnector {
     /// # Errors
     /// Returns a readable description of a failed handshake.
     pub async fn secure(&self, address: &str, io: Io) -> io::Result<(Io, Option<Holder>)> {
-        let name = ServerName::try_from(host_of(address).to_owned()).map_err(io::Error::other)?;
+        let name = ServerName::try_from(host_of(address)).map_err(io::Error::other)?;
         let Self { config, verifier, .. } =
             self.reload.as_ref().map_or_else(|| self.clone(), |it| it.current());
         let connector = tokio_rustls::TlsConnector::from(config);

@@ -44,7 +44,7 @@ pub use self::authority::{Authority, self_sign};
 pub use self::rotation::Rotation;
 pub use self::trusted::TrustedCas;
 pub use self::{
-    certificate::{Certificate, Validity, host_of, is_loopback},
+    certificate::{Certificate, Validity, is_loopback},
     connector::TlsConnector,
     files::{Identity, TlsError},
     protocols::{Protocols, Version},

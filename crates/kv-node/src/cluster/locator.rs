@@ -14,6 +14,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use kv_net::{Connector, Io, UNIX_ADDRESS};
+use kv_types::units::Address;
 use parking_lot::Mutex;
 use raft_core::NodeId;
 use tokio::time::{Instant, timeout};
@@ -29,8 +30,8 @@ const IPS_MAX: usize = 4;
 
 /// Returns the port of `address` if its host is a name.
 pub(crate) fn port_of_name(address: &str) -> Option<u16> {
-    let is_name = !address.starts_with(UNIX_ADDRESS) && address.parse::<SocketAddr>().is_err();
-    address.rsplit_once(':').filter(|_| is_name)?.1.parse().ok()
+    let parsed = address.parse::<Address>().ok().filter(|_| !address.starts_with(UNIX_ADDRESS))?;
+    parsed.ip().is_none().then(|| parsed.port())
 }
 
 /// A connector that also tries the IP addresses at which members have been seen.

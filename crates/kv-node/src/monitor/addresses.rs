@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use kv_types::AdminRequest;
+use kv_types::{AdminRequest, units::Address};
 use raft_core::NodeInfo;
 use tokio::{net::UdpSocket, time::sleep};
 
@@ -144,7 +144,7 @@ impl AddressMonitor {
 /// Returns whether `registered` cannot lead to `listen` without forwarding. Host names are not resolved.
 fn differs(listen: SocketAddr, registered: &str) -> bool {
     let other_ip = |it: SocketAddr| !listen.ip().is_unspecified() && it.ip() != listen.ip();
-    let port = registered.rsplit_once(':').and_then(|(_host, port)| port.parse().ok());
+    let port = registered.parse::<Address>().ok().map(|it| it.port());
     port != Some(listen.port()) || registered.parse().is_ok_and(other_ip)
 }
 
@@ -157,10 +157,10 @@ fn suggest(listen: SocketAddr, registered: &str, ip: Option<IpAddr>) -> String {
     };
     match Some(listen.ip()).filter(|ip| !ip.is_unspecified()).or(ip).filter(is_replaceable) {
         Some(ip) => SocketAddr::new(ip, listen.port()).to_string(),
-        None => {
-            let host = registered.rsplit_once(':').map_or(registered, |(host, _port)| host);
-            format!("{host}:{}", listen.port())
-        }
+        None => registered.parse::<Address>().map_or_else(
+            |_unknown| listen.to_string(),
+            |it| it.with_port(listen.port()).to_string(),
+        ),
     }
 }
 

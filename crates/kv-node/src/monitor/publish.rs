@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use kv_config::members::MembersConfig;
 use kv_telemetry::jobs::Job as BackgroundJob;
-use kv_types::{AdminRequest, Fault, Growing, MemberChange, MemberUpdate};
+use kv_types::{AdminRequest, Fault, Growing, MemberChange, MemberUpdate, units::Address};
 use raft_core::{Membership, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -97,9 +97,12 @@ fn desired(
     if client_urls.is_empty() && (info.client_addr.is_empty() || !members.peers.is_empty()) {
         let peer =
             kv_replica::main_address(&peer_urls).unwrap_or_else(|_none| info.peer_addr.clone());
-        let host = peer.rsplit_once(':').map(|(host, _port)| host);
-        let host = host.filter(|_| !peer.starts_with(kv_net::UNIX_ADDRESS)).unwrap_or("localhost");
-        client_urls.push(format!("{scheme}://{host}:{client_port}"));
+        client_urls.push(match peer.parse::<Address>() {
+            Ok(peer) if peer.host() != "unix" => {
+                format!("{scheme}://{}", peer.with_port(client_port))
+            }
+            Ok(_) | Err(_) => format!("{scheme}://localhost:{client_port}"),
+        });
     }
     let name = if members.name.is_empty() { format!("node-{id}") } else { members.name.clone() };
     Some(MemberUpdate { id: id.get(), name, peer_urls, client_urls })

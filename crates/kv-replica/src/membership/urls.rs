@@ -32,9 +32,7 @@ pub fn url_address(url: &str) -> Result<String, String> {
         return Err(invalid());
     }
     match url.split_once("://") {
-        Some(("http" | "https", rest)) if !rest.contains(['@', '?', '#']) => {
-            check_address(rest).map_err(|_reason| invalid())
-        }
+        Some(("http" | "https", rest)) => check_address(rest).map_err(|_reason| invalid()),
         Some(("unix" | "unixs", path)) if !path.is_empty() => Ok(format!("unix:{path}")),
         Some(_) | None => Err(invalid()),
     }

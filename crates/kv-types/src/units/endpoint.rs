@@ -1,6 +1,6 @@
 //! Lists of endpoints: `kv-0`, `10.0.0.1:3331`, `https://[::1]:3331/`, `unix:///run/kv.sock`.
 
-use std::net::Ipv6Addr;
+use crate::units::{Address, AddressError};
 
 /// The port of an endpoint that names none, whatever its scheme.
 pub const CLIENT_PORT: u16 = 3331;
@@ -80,40 +80,18 @@ fn tcp(text: &str, default_port: u16) -> Result<Endpoint, String> {
     if authority.contains(|c: char| c.is_whitespace() || c == ';') {
         return Err("separate endpoints with commas".to_owned());
     }
-    let (host, port) = split_port(authority);
-    let has_default_port = port.is_none();
-    let port = port.map_or(Some(default_port), parse_port);
-    let port = port.ok_or("the port must be between 1 and 65535")?;
-    let unbracketed = host.strip_circumfix('[', ']').unwrap_or(host);
-    let address = if is_ipv6(unbracketed) {
-        format!("[{unbracketed}]:{port}")
-    } else if host.is_empty() || has_default_port && host.bytes().all(|it| it.is_ascii_digit()) {
+    let (address, has_default_port) = match Address::to_dial(authority) {
         // The resolver would read a lone port number as an IPv4 address.
-        return Err("the host is missing".to_owned());
-    } else if host.chars().all(|c| c.is_alphanumeric() || "-._".contains(c)) {
-        format!("{host}:{port}")
-    } else {
-        return Err("the host is neither a name nor an IP address".to_owned());
+        Err(AddressError::MissingPort) if authority.bytes().all(|it| it.is_ascii_digit()) => {
+            (Err(AddressError::MissingHost), true)
+        }
+        Err(AddressError::MissingPort) => {
+            (Address::to_dial(&format!("{authority}:{default_port}")), true)
+        }
+        address => (address, false),
     };
+    let address = address.map_err(|error| error.to_string())?.to_string();
     Ok(Endpoint { address, requires_tls, has_default_port })
-}
-
-/// Splits off the port, if there is one. `::1:3331` is a valid IPv6 address, but has always meant `[::1]:3331`.
-fn split_port(authority: &str) -> (&str, Option<&str>) {
-    let Some((host, port)) = authority.rsplit_once(':') else { return (authority, None) };
-    let is_host_only = authority.ends_with(']')
-        || is_ipv6(authority) && !(is_ipv6(host) && parse_port(port).is_some());
-    if is_host_only { (authority, None) } else { (host, Some(port)) }
-}
-
-fn parse_port(text: &str) -> Option<u16> {
-    text.parse().ok().filter(|port| *port != 0)
-}
-
-/// Returns whether `text` is an IPv6 address, with an optional zone such as `%eth0`.
-fn is_ipv6(text: &str) -> bool {
-    let (address, zone) = text.split_once('%').unwrap_or((text, ""));
-    address.parse::<Ipv6Addr>().is_ok() && !zone.contains([':', '[', ']'])
 }
 
 #[cfg(test)]
@@ -129,10 +107,7 @@ mod tests {
             (" http://kv:80/ , ", "kv:80", false),
             ("https://kv:443", "kv:443", true),
             ("HTTPS://kv/", "kv:3331", true),
-            ("::1", "[::1]:3331", false),
             ("[::1]", "[::1]:3331", false),
-            ("::1:4000", "[::1]:4000", false),
-            ("2001:db8::a", "[2001:db8::a]:3331", false),
             ("https://[fe80::1%2]:1/", "[fe80::1%2]:1", true),
             ("unix:admin.sock", "unix:admin.sock", false),
             ("unix:/run/a b@c", "unix:/run/a b@c", false),
@@ -156,6 +131,7 @@ mod tests {
             ("3331", "host is missing"),
             ("https://", "host is missing"),
             ("[a]:1", "neither a name"),
+            ("::1:4000", "in brackets"),
             ("a:1 b:1", "commas"),
             ("a:1;b:1", "commas"),
             ("http://a:1/v3", "path"),

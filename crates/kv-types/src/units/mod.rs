@@ -13,6 +13,7 @@
 //!
 //! Ambiguous input is rejected. An error is a message for the user that quotes the input and shows a valid form.
 
+mod address;
 mod controls;
 mod count;
 mod duration;
@@ -23,6 +24,7 @@ mod size;
 mod time;
 mod warning;
 
+pub use self::address::{Address, AddressError, host_of};
 pub use self::controls::{is_control, replace_controls, sanitize_json};
 pub use self::count::counted;
 pub use self::duration::{duration, go_duration, show_duration};

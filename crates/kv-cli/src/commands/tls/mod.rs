@@ -8,8 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use kv_client::{ClusterStatus, NodeReport, tools::Contact};
-use kv_net::tls::{Authority, Holder, TlsError, host_of};
-use kv_types::{NAME_BYTES_MAX, is_valid_name, units::Warning};
+use kv_net::tls::{Authority, Holder, TlsError};
+use kv_types::{
+    NAME_BYTES_MAX, is_valid_name,
+    units::{Warning, host_of},
+};
 use raft_core::NodeId;
 
 use super::overview::NEEDS_OPERATE;
@@ -213,7 +216,7 @@ fn sign_node(
 fn hosts(node: &NodeReport) -> Vec<String> {
     let addresses = [Some(&node.client_addr), node.peer_addr.as_ref()].into_iter().flatten();
     let addresses = addresses.filter(|it| !it.is_empty() && !it.starts_with(kv_net::UNIX_ADDRESS));
-    addresses.map(|address| host_of(address).to_owned()).collect()
+    addresses.map(|address| host_of(address)).collect()
 }
 
 fn unusable(error: TlsError) -> Failure {

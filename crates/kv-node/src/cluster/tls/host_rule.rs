@@ -9,7 +9,8 @@ use kv_config::{
     policies::TlsPolicy,
     tls::{PeerVerify, TlsConfig},
 };
-use kv_net::tls::{Certificate, host_of};
+use kv_net::tls::Certificate;
+use kv_types::units::host_of;
 
 /// The rule is fixed at startup, so that a faulty renewal cannot relax it.
 #[derive(Clone, Copy, Debug)]
@@ -70,7 +71,7 @@ impl HostRule {
 
     /// Returns whether the node at `address` may dial with `certificate`.
     pub(super) fn permits(self, certificate: &Certificate, address: &str) -> bool {
-        let kind = HostKind::of(host_of(address));
+        let kind = HostKind::of(&host_of(address));
         let is_like_own =
             self.omitted == Some(kind) && !certificate.hosts.is_empty() && !kind.is_in(certificate);
         self.exempts(certificate) || is_like_own || certificate.fits(address)

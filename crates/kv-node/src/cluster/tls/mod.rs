@@ -197,7 +197,7 @@ impl NodeTls {
     pub(crate) fn client_advice(&self, expected: &Expected) -> Option<String> {
         let address =
             expected.client_addr.as_ref().filter(|it| !it.starts_with(kv_net::UNIX_ADDRESS))?;
-        let (loaded, host) = (self.now.load(), kv_net::tls::host_of(address));
+        let (loaded, host) = (self.now.load(), kv_types::units::host_of(address));
         let file = loaded.lacking(address)?.display();
         Some(format!(
             "etcd's clients and browsers refuse this node at {address}, because its certificate {file} lacks that host: issue one \

@@ -8,8 +8,9 @@ use futures::{StreamExt as _, stream};
 use kv_config::tls::PeerVerify;
 use kv_net::{
     Io,
-    tls::{Certificate, Holder, host_of},
+    tls::{Certificate, Holder},
 };
+use kv_types::units::host_of;
 use raft_core::NodeId;
 use tokio::{net::lookup_host, time::timeout};
 
