@@ -471,7 +471,6 @@ pub mod tools {
             ttl::LeaseHistory,
         },
         net::{
-            backoff::Backoff,
             endpoints::Directory,
             transport::{Dialer, Transport, secret_withheld},
         },

@@ -6,6 +6,7 @@
 //!
 //! This crate is internal, and its API may change in any release.
 
+mod backoff;
 mod platform;
 #[cfg(feature = "threads")]
 mod runtime;
@@ -17,6 +18,7 @@ pub mod thread;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+pub use backoff::{Backoff, jittered};
 pub use platform::ignores_hangup;
 #[cfg(feature = "threads")]
 pub use runtime::Runtime;

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use crate::net::backoff;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kv_types::{
     AdminRequest, Inspection, NodeDescription, NodeStatus, OLDEST_VERSION, Request,
@@ -13,13 +14,17 @@ use kv_types::{
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::admin::health::{Contact, rules};
-use crate::admin::survey::{Relayed, Survey, TIMED_OUT, ask, fetch_status};
-use crate::admin::upgrade::{LevelBlocker, NOT_CONTACTED, next_level};
-use crate::client::Client;
-use crate::error::{Effect, Error, ErrorKind, Result};
-use crate::net::backoff::Backoff;
-use crate::net::job::NodeInfo;
+use crate::{
+    admin::{
+        health::{Contact, rules},
+        survey::{Relayed, Survey, TIMED_OUT, ask, fetch_status},
+        upgrade::{LevelBlocker, NOT_CONTACTED, next_level},
+    },
+    client::Client,
+    error::{Effect, Error, ErrorKind, Result},
+    net::job::NodeInfo,
+};
+use kv_runtime::Backoff;
 
 /// A handle to the cluster's status, members and leader. Created by [`Client::cluster`].
 ///
@@ -342,7 +347,7 @@ impl Cluster {
     pub(crate) async fn wait_for_any(&self, timeout: Duration) -> Result<()> {
         let deadline = Instant::now() + timeout;
         let endpoints = self.client.directory().endpoints();
-        let mut backoff = Backoff::for_attempts();
+        let mut backoff = backoff::for_attempts();
         let mut reason = TIMED_OUT.to_owned();
         loop {
             let mut requests: FuturesUnordered<_> = endpoints

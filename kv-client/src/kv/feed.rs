@@ -6,15 +6,20 @@
 use std::future::pending;
 use std::time::Duration;
 
+use crate::net::backoff;
 use kv_types::{Change, Fault, KeyValue, Response, WatchRequest};
 use tokio::time::sleep;
 
-use crate::error::{Effect, Error, ErrorKind, Result};
-use crate::kv::history::Point;
-use crate::kv::operation::{mismatch, restart_if_compacted};
-use crate::kv::watch::Watch;
-use crate::net::backoff::Backoff;
-use crate::net::incompatible::recreated;
+use crate::{
+    error::{Effect, Error, ErrorKind, Result},
+    kv::{
+        history::Point,
+        operation::{mismatch, restart_if_compacted},
+        watch::Watch,
+    },
+    net::incompatible::recreated,
+};
+use kv_runtime::Backoff;
 
 /// If nothing changes, a node responds after this time, to show that it is alive.
 const POLL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -198,7 +203,7 @@ pub(crate) async fn retry_transient<T, F>(request: impl Fn() -> F) -> Result<T>
 where
     F: Future<Output = Result<T>>,
 {
-    let mut backoff = Backoff::for_attempts();
+    let mut backoff = backoff::for_attempts();
     loop {
         match request().await {
             // Some of these are immediate, such as the refusal of a rate.

@@ -5,11 +5,14 @@
 
 use std::time::Duration;
 
+use crate::net::backoff;
 use tokio::time::sleep;
 
-use crate::client::Client;
-use crate::error::{Effect, Error, ErrorKind, Result};
-use crate::net::backoff::Backoff;
+use crate::{
+    client::Client,
+    error::{Effect, Error, ErrorKind, Result},
+};
+use kv_runtime::Backoff;
 
 /// No retry starts or writes in the last tenth of the timeout. The deadline could interrupt its write, and the caller would get an
 /// unknown outcome instead of a clean failure.
@@ -26,7 +29,7 @@ impl Retries {
     pub(crate) fn start(client: &Client) -> Self {
         Self {
             client: client.start_call(),
-            backoff: Backoff::for_attempts(),
+            backoff: backoff::for_attempts(),
             has_conflicted: false,
         }
     }

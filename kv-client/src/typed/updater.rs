@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::net::backoff;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -19,11 +20,15 @@ use tokio::time::{Instant, sleep, timeout};
 use super::encoding::Decoded;
 use super::snapshot::Snapshot;
 use super::{Codec, Typed};
-use crate::client::Client;
-use crate::error::{Effect, Error, ErrorKind, Result};
-use crate::kv::feed::{Feed, Update};
-use crate::kv::keys::prefix;
-use crate::net::backoff::{Backoff, jittered};
+use crate::{
+    client::Client,
+    error::{Effect, Error, ErrorKind, Result},
+    kv::{
+        feed::{Feed, Update},
+        keys::prefix,
+    },
+};
+use kv_runtime::{Backoff, jittered};
 
 /// The pause between confirmations of the revision, and the longest pause after an error.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -109,7 +114,7 @@ impl<T> Mirror<T> {
             contents.snapshot.revision >= revision
                 && contents.cluster == self.shared.client.directory().cluster_number()
         };
-        let (mut contents, mut backoff) = (self.contents.clone(), Backoff::for_connections());
+        let (mut contents, mut backoff) = (self.contents.clone(), backoff::for_connections());
         // One poll is not always enough: the node may lag, or the revision may not exist yet.
         loop {
             if !has_reached(&contents.borrow()) {

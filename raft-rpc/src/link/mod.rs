@@ -34,6 +34,7 @@ use std::{
 
 use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use kv_net::{Connector, Io, first_success};
+use kv_runtime::{Backoff, jittered};
 use kv_types::{Levels, UNNAMED_RELEASE};
 use raft_core::{Envelope, Message, NodeId, Term};
 use tokio::sync::{mpsc, watch};
@@ -204,7 +205,7 @@ impl Link {
             options,
             queue,
             shared: Arc::clone(&shared),
-            jitter: Jitter(seed | 1),
+            seed,
         };
         (Self { queue: sender, shared }, task)
     }
@@ -264,7 +265,7 @@ pub struct LinkTask {
     options: LinkOptions,
     queue: mpsc::Receiver<Vec<Envelope>>,
     shared: Arc<Shared>,
-    jitter: Jitter,
+    seed: u64,
 }
 
 impl fmt::Debug for LinkTask {
@@ -279,15 +280,17 @@ impl fmt::Debug for LinkTask {
 impl LinkTask {
     /// Runs the link until every [`Link`] handle is dropped.
     pub async fn run(mut self) {
-        let mut failures: u32 = 0;
+        let LinkOptions { backoff_min, backoff_max, .. } = self.options;
+        let mut backoff = Backoff::new(backoff_min, backoff_max).with_seed(self.seed);
         let mut nudges = self.shared.nudge.subscribe();
         let mut logged: Option<String> = None;
         while !self.queue.is_closed() {
-            let hello = self.owner.hello();
+            let (hello, mut is_refused) = (self.owner.hello(), false);
             match self.dial_when_nudged(&hello, &mut nudges).await {
                 Ok((address, connection)) => {
                     self.set_address(address);
-                    (failures, logged) = (0, None);
+                    backoff.reset();
+                    logged = None;
                     let end = self.session(connection, &hello).await;
                     let reason =
                         if let End::Broken(reason) = &end { Some(reason.clone()) } else { None };
@@ -307,7 +310,7 @@ impl LinkTask {
                 Err(errors) => {
                     let first = self.shared.addresses.borrow().first().cloned();
                     self.set_address(first.unwrap_or_else(|| self.address.clone()));
-                    let is_refused = errors.iter().any(|error| error.refusal().is_some());
+                    is_refused = errors.iter().any(|error| error.refusal().is_some());
                     let mut reasons: Vec<_> = errors.iter().map(ToString::to_string).collect();
                     // The order of the failures varies, which must not make the reason look new.
                     reasons.sort();
@@ -325,12 +328,13 @@ impl LinkTask {
                     }
                     logged = Some(reason.clone());
                     self.shared.status.send_modify(|status| status.last_error = Some(reason));
-                    failures = if is_refused { u32::MAX } else { failures.saturating_add(1) };
                 }
             }
-            let wait = self.jitter.backoff(&self.options, failures);
             // Members that dial each other's former addresses would otherwise nudge each other in a circle.
-            let pause = if failures == u32::MAX { REFUSED_PAUSE } else { Duration::ZERO };
+            let (wait, pause) = match is_refused {
+                true => (jittered(backoff_max), REFUSED_PAUSE),
+                false => (backoff.next_delay(), Duration::ZERO),
+            };
             let nudged = async {
                 tokio::time::sleep(pause).await;
                 nudges.changed().await
@@ -457,22 +461,4 @@ pub fn wire_bytes(envelope: &Envelope) -> usize {
     const FIXED_BYTES: usize = 128;
     let Message::Append { entries, .. } = &envelope.msg else { return FIXED_BYTES };
     FIXED_BYTES + entries.iter().map(raft_core::codec::encoded_len).sum::<usize>()
-}
-
-/// A small random number generator for backoff. It only has to differ between nodes.
-struct Jitter(u64);
-
-impl Jitter {
-    /// Returns a random delay between half and all of the exponential backoff after `failures` failures.
-    fn backoff(&mut self, options: &LinkOptions, failures: u32) -> Duration {
-        // xorshift64 (Marsaglia 2003)
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        let factor = 1_u32.checked_shl(failures.saturating_sub(1)).unwrap_or(u32::MAX);
-        let full = options.backoff_min.saturating_mul(factor.max(1)).min(options.backoff_max);
-        let half = full / 2;
-        let micros = u64::try_from(half.as_micros()).unwrap_or(u64::MAX);
-        half + Duration::from_micros(self.0 % micros.max(1))
-    }
 }

@@ -2,7 +2,8 @@
 
 use std::{mem, time::Duration};
 
-use kv_client::{Client, ErrorKind, tools::Backoff};
+use kv_client::{Client, ErrorKind};
+use kv_runtime::Backoff;
 use kv_types::BackupReport;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};

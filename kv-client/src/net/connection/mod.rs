@@ -31,6 +31,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
+use crate::net::backoff;
 use futures::FutureExt as _;
 use futures::stream::{FuturesUnordered, StreamExt};
 use kv_types::TimedRequest;
@@ -42,14 +43,16 @@ use tokio::task::unconstrained;
 use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 
 pub(crate) use self::link::Link;
-use crate::net::backoff::Backoff;
-use crate::net::batch::{BATCH_REQUESTS_MAX, READ_RESPONSE_BYTES, batch_length, response_bytes};
-use crate::net::call::{Call, Done, perform};
-use crate::net::credentials::{Credentials, Refused};
-use crate::net::endpoints::Directory;
-use crate::net::incompatible::Incompatible;
-use crate::net::job::{ControlJob, Job, LANES, Lane, WireResult};
-use crate::net::transport::{Transport, has_secret};
+use crate::net::{
+    batch::{BATCH_REQUESTS_MAX, READ_RESPONSE_BYTES, batch_length, response_bytes},
+    call::{Call, Done, perform},
+    credentials::{Credentials, Refused},
+    endpoints::Directory,
+    incompatible::Incompatible,
+    job::{ControlJob, Job, LANES, Lane, WireResult},
+    transport::{Transport, has_secret},
+};
+use kv_runtime::Backoff;
 
 /// The maximum number of batches in flight per lane: enough to keep both the network and the node busy. With more, the
 /// batches would only become smaller.
@@ -129,7 +132,7 @@ impl Task {
         // A runtime that has shut down took the connection with it.
         self.shared.version.store(0, Ordering::Release);
         self.shared.state.store(IDLE, Ordering::Release);
-        let mut backoff = Backoff::for_connections();
+        let mut backoff = backoff::for_connections();
         let options = ConnectOptions {
             in_flight_max: CALLS_IN_FLIGHT,
             waiting_max: CALLS_IN_FLIGHT,

@@ -38,6 +38,7 @@ mod verdict;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::net::backoff;
 use kv_types::{
     AdminRequest, BackupRequest, Fault, ManageRequest, ManageResponse, OLDEST_VERSION, Request,
     Resource, Response, WriteOperation, WriteRequest, ttl::Ttls,
@@ -49,15 +50,19 @@ use tracing::{Instrument as _, Span};
 use self::attempt::Attempt;
 use self::request::Retried;
 use self::verdict::Failure;
-use crate::error::{Effect, Error, ErrorKind, Result};
-use crate::net::backoff::{Backoff, jittered};
-use crate::net::connection::Link;
-use crate::net::endpoints::{Directory, Endpoint};
-use crate::net::incompatible::recreated;
-use crate::net::job::{Lane, WireResult};
-use crate::net::sendable::check_request;
-use crate::net::session::{Sessions, Tag};
-use crate::net::transport::secret_withheld;
+use crate::{
+    error::{Effect, Error, ErrorKind, Result},
+    net::{
+        connection::Link,
+        endpoints::{Directory, Endpoint},
+        incompatible::recreated,
+        job::{Lane, WireResult},
+        sendable::check_request,
+        session::{Sessions, Tag},
+        transport::secret_withheld,
+    },
+};
+use kv_runtime::{Backoff, jittered};
 
 /// Redirections followed without a pause. Two nodes that redirect to each other must not cause a tight loop.
 const IMMEDIATE_REDIRECTS_MAX: u32 = 3;
@@ -360,7 +365,7 @@ impl<'a> Call<'a> {
             ttls: Ttls::default(),
             is_resumed: false,
             needed: OLDEST_VERSION,
-            backoff: Backoff::for_attempts(),
+            backoff: backoff::for_attempts(),
             tried: 0,
             redirections: 0,
             avoid: None,
