@@ -192,10 +192,10 @@ impl Variables {
 /// Returns the first line of a file, without a byte order mark or line ending.
 ///
 /// # Errors
-/// The file is unreadable, or not UTF-8.
+/// The file is unreadable, or is not text.
 pub fn read_password(file: &Path) -> io::Result<String> {
-    let text = fs::read_to_string(file)?;
-    Ok(text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default().to_owned())
+    let text = kv_types::units::read_text(file)?;
+    Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
 /// The TLS files of a client, each with the name of the option or variable that sets it.

@@ -2,6 +2,7 @@
 
 use std::{fs::File, io::Read as _, path::Path, str::Chars};
 
+use kv_types::units::decode_text;
 use yaml_rust2::{Event, parser::Parser, scanner::TScalarStyle};
 
 use super::{
@@ -18,12 +19,11 @@ pub(super) fn read(path: &Path) -> Result<Flags, ConfigError> {
 }
 
 pub(super) fn read_text(path: &Path) -> Result<String, ConfigError> {
-    let mut text = String::new();
-    let problem = match File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
-    {
-        Ok(bytes) if bytes as u64 <= FILE_BYTES_MAX => return Ok(text),
-        Ok(_) => "it is larger than 1 MiB".to_owned(),
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|it| it.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+    let problem = match read.and_then(|_count| decode_text(&bytes)) {
+        _ if bytes.len() as u64 > FILE_BYTES_MAX => "it is larger than 1 MiB".to_owned(),
+        Ok(text) => return Ok(text.into_owned()),
         Err(error) => error.to_string(),
     };
     let message = format!("cannot read the configuration file {}: {problem}", path.display());
@@ -31,7 +31,7 @@ pub(super) fn read_text(path: &Path) -> Result<String, ConfigError> {
 }
 
 pub(super) fn parse(path: &Path, text: &str) -> Result<Flags, ConfigError> {
-    let text = kv_formats::yaml::indent_closing_brackets(text.trim_start_matches('\u{feff}'));
+    let text = kv_formats::yaml::indent_closing_brackets(text);
     let parser = Parser::new_from_str(&text);
     let mut reader = Reader { path, parser, line: 1, flags: Flags::default() };
     loop {

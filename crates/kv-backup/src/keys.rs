@@ -79,10 +79,9 @@ impl Keys {
                 let hint = "name the file that `age-keygen` wrote, without a passphrase; its keys start with AGE-SECRET-KEY-";
                 BackupError::usage(format!("{} {what}", path.display()), hint)
             };
-            // Keys are ASCII, so this also reads UTF-16 and skips any byte order mark.
-            bytes.retain(|byte| (1..=127).contains(byte));
-            for (number, line) in (1..).zip(String::from_utf8_lossy(&bytes).lines().map(str::trim))
-            {
+            let text = kv_types::units::decode_text(&bytes)
+                .map_err(|_malformed| invalid("is not text"))?;
+            for (number, line) in (1..).zip(text.lines().map(str::trim)) {
                 if !line.is_empty() && !line.starts_with('#') {
                     let identity = parse_identity(line);
                     identities.push(identity.ok_or_else(|| {

@@ -202,10 +202,11 @@ mod tests {
     #[test]
     fn reports_non_utf8_file() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        // As some editors save it: UTF-16, with a byte-order mark.
-        fs::write(file.path(), b"\xff\xfe[\0n\0o\0d\0e\0]\0").unwrap();
+        fs::write(file.path(), b"# caf\xe9").unwrap();
         let errors = check(file.path(), Variables::default()).unwrap_err();
-        assert!(errors[0].to_string().ends_with("is not text in UTF-8: save it as UTF-8"));
+        assert!(
+            errors[0].to_string().ends_with("is not text in UTF-8 or UTF-16: save it as UTF-8")
+        );
     }
 
     #[test]

@@ -62,9 +62,9 @@ impl Dialer {
         if let Some((name, path)) =
             matches.get_one::<String>("user").zip(file("password-file", None))
         {
-            let text =
-                fs::read_to_string(&path).map_err(|it| format!("{}: {it}", path.display()))?;
-            let password = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+            let text = kv_types::units::read_text(&path)
+                .map_err(|it| format!("{}: {it}", path.display()))?;
+            let password = text.trim_end_matches(['\r', '\n']);
             login = Some(AuthenticateRequest { name: name.clone(), password: password.to_owned() });
         }
         Ok(Self { ca: file("cacert", own.map(|it| &it.ca)), identity, login })

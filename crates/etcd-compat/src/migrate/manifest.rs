@@ -32,8 +32,7 @@ impl Container {
     }
 
     fn parse(yaml: &str) -> Result<Self, String> {
-        let documents =
-            load(&kv_formats::yaml::indent_closing_brackets(yaml.trim_start_matches('\u{feff}')))?;
+        let documents = load(&kv_formats::yaml::indent_closing_brackets(yaml))?;
         let (pod, container, words) = documents
             .iter()
             .flat_map(|it| {
@@ -170,7 +169,7 @@ spec:
             lacks_user: true,
         });
         assert_eq!(Container::parse(POD), expected);
-        assert_eq!(Container::parse(&format!("\u{feff}{}", POD.replace('\n', "\r\n"))), expected);
+        assert_eq!(Container::parse(&POD.replace('\n', "\r\n")), expected);
     }
 
     #[test]

@@ -3,7 +3,8 @@
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::Path;
 
-use kv_formats::jsonl::lines::{is_standard, strip_bom};
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
+use kv_formats::jsonl::lines::is_standard;
 
 use super::sink::Stop;
 
@@ -42,20 +43,14 @@ impl Input {
         if let Some((_, what)) = UNSUPPORTED.iter().find(|it| magic.starts_with(it.0)) {
             return Err(Stop::file(format!("cannot read {what}"), "save it as CSV in UTF-8"));
         }
-        // Without a byte order mark, UTF-16 shows in the zero byte of an ASCII character.
-        let (is_big_endian, start) = match magic[..] {
-            [0xff, 0xfe, ..] => (Some(false), &magic[2..]),
-            [0xfe, 0xff, ..] => (Some(true), &magic[2..]),
-            [1..=0xff, 0, ..] => (Some(false), &magic[..]),
-            [0, 1..=0xff, ..] => (Some(true), &magic[..]),
-            _ => (None, strip_bom(&magic)),
-        };
-        let bytes = Cursor::new(start.to_vec()).chain(reader);
-        let rest: Box<dyn BufRead + Send> = match is_big_endian {
-            Some(is_big_endian) => {
-                Box::new(BufReader::new(Utf16 { bytes, is_big_endian, decoded: Cursor::default() }))
-            }
-            None => Box::new(bytes),
+        let (encoding, mark_bytes) = Encoding::for_bom(&magic).unwrap_or((UTF_8, 0));
+        let bytes = Cursor::new(magic.split_off(mark_bytes)).chain(reader);
+        // Invalid UTF-8 is reported later, with its line.
+        let rest: Box<dyn BufRead + Send> = if encoding == UTF_8 {
+            Box::new(bytes)
+        } else {
+            let decoder = Some(encoding.new_decoder_without_bom_handling());
+            Box::new(BufReader::new(Decoded { bytes, decoder, is_malformed: false }))
         };
         Ok(Self { head: Vec::new(), rest })
     }
@@ -96,51 +91,34 @@ pub(super) fn shell_name(path: &Path) -> String {
 }
 
 /// Converts UTF-16 to UTF-8. Malformed text is an error, since a replacement character would corrupt a value.
-struct Utf16<R> {
+struct Decoded<R> {
     bytes: R,
-    is_big_endian: bool,
-    /// Converted text that has not been read yet.
-    decoded: Cursor<Vec<u8>>,
+    /// `None` after the end of the text.
+    decoder: Option<Decoder>,
+    is_malformed: bool,
 }
 
-impl<R: BufRead> Utf16<R> {
-    fn unit(&mut self) -> io::Result<u16> {
-        let mut pair = [0; 2];
-        self.bytes.read_exact(&mut pair).map_err(|error| {
-            if error.kind() == io::ErrorKind::UnexpectedEof { malformed() } else { error }
-        })?;
-        Ok(if self.is_big_endian { u16::from_be_bytes(pair) } else { u16::from_le_bytes(pair) })
-    }
-
-    fn character(&mut self) -> io::Result<char> {
-        let first = self.unit()?;
-        match char::from_u32(first.into()) {
-            Some(character) => Ok(character),
-            None => {
-                let pair = char::decode_utf16([first, self.unit()?]).next();
-                pair.and_then(Result::ok).ok_or_else(malformed)
-            }
-        }
-    }
-}
-
-impl<R: BufRead> Read for Utf16<R> {
+impl<R: BufRead> Read for Decoded<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.decoded.fill_buf()?.is_empty() {
-            // At most a line, so that the lines before an error are delivered.
-            let mut text = String::new();
-            while text.len() < buffer.len()
-                && !text.ends_with('\n')
-                && !self.bytes.fill_buf()?.is_empty()
-            {
-                text.push(self.character()?);
+        while let Some(decoder) = &mut self.decoder {
+            let input = self.bytes.fill_buf()?;
+            let is_last = input.is_empty();
+            let (result, read, written) =
+                decoder.decode_to_utf8_without_replacement(input, buffer, is_last);
+            self.bytes.consume(read);
+            self.is_malformed = matches!(result, DecoderResult::Malformed(..));
+            if is_last || self.is_malformed {
+                self.decoder = None;
             }
-            self.decoded = Cursor::new(text.into_bytes());
+            if written > 0 {
+                return Ok(written);
+            }
         }
-        self.decoded.read(buffer)
+        let reason = "the UTF-16 text is malformed or truncated";
+        if self.is_malformed {
+            Err(io::Error::new(io::ErrorKind::InvalidData, reason))
+        } else {
+            Ok(0)
+        }
     }
-}
-
-fn malformed() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "the UTF-16 text is malformed or truncated")
 }

@@ -71,18 +71,13 @@ fn name_after_host(members: &mut MembersConfig, host: &str) {
 
 /// Returns the settings and errors in a file. An unreadable file yields a single error.
 fn read_file(path: &Path) -> (Vec<Given>, Vec<ConfigError>) {
-    match fs::read_to_string(path) {
+    match kv_types::units::read_text(path) {
         Ok(text) => {
             let file = crate::settings::file::parse(path, &text);
             (file.given, file.errors)
         }
         Err(error) => {
-            let path = path.display();
-            let message = if error.kind() == io::ErrorKind::InvalidData {
-                format!("the configuration file {path} is not text in UTF-8: save it as UTF-8")
-            } else {
-                format!("cannot read the configuration file {path}: {error}")
-            };
+            let message = format!("cannot read the configuration file {}: {error}", path.display());
             (Vec::new(), vec![ConfigError { origin: None, message }])
         }
     }

@@ -9,7 +9,7 @@
 //! # Ok::<(), String>(())
 //! ```
 //!
-//! It also escapes the control characters in text that is printed or logged, and lists the warnings that the programs may print.
+//! It also reads text files, escapes the control characters in text that is printed or logged, and lists the warnings that the programs may print.
 //!
 //! Ambiguous input is rejected. An error is a message for the user that quotes the input and shows a valid form.
 
@@ -21,6 +21,7 @@ mod endpoint;
 #[cfg(test)]
 mod properties;
 mod size;
+mod text;
 mod time;
 mod warning;
 
@@ -30,5 +31,6 @@ pub use self::count::counted;
 pub use self::duration::{duration, go_duration, show_duration};
 pub use self::endpoint::{CLIENT_PORT, Endpoint, endpoints, endpoints_with_default_port};
 pub use self::size::{show_size, size};
+pub use self::text::{decode_text, read_text};
 pub use self::time::{show_utc, timestamp};
 pub use self::warning::Warning;

@@ -106,7 +106,7 @@ impl Source {
         }
         let login = match (&args.etcd_user, &args.etcd_password_file) {
             (Some(name), Some(file)) => {
-                let text = std::fs::read_to_string(file);
+                let text = kv_types::units::read_text(file);
                 let text = text.map_err(|error| Failure::io(file.display().to_string(), error))?;
                 let (name, password) =
                     (name.clone(), text.trim_end_matches(['\r', '\n']).to_owned());

@@ -68,7 +68,7 @@ impl Role {
 impl Wanted {
     pub(super) fn read(file: &Path) -> Result<Self, Failure> {
         let unreadable = |file: &Path, error| Failure::io(file.display().to_string(), error);
-        let text = fs::read_to_string(file).map_err(|error| unreadable(file, error))?;
+        let text = kv_types::units::read_text(file).map_err(|error| unreadable(file, error))?;
         let mut wanted = Self::parse(&text)
             .map_err(|problem| Failure::usage(format!("{}: {problem}", file.display()), HINT))?;
         for user in wanted.users.values_mut() {
@@ -84,7 +84,6 @@ impl Wanted {
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let text = text.trim_start_matches('\u{feff}');
         let wanted: Self = serde_json::from_str(text).map_err(|error| without_value(&error))?;
         kv_formats::jsonl::check_names(text.as_bytes())?;
         if let Some(to) = wanted.restore.as_ref().and_then(|it| it.to.as_deref()) {
@@ -120,11 +119,6 @@ fn without_value(error: &serde_json::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn byte_order_mark_is_skipped() {
-        assert_eq!(Wanted::parse("\u{feff}{}\r\n"), Ok(Wanted::parse("{}").unwrap()));
-    }
 
     #[test]
     fn prefixes_may_be_written_as_they_are_printed() {

@@ -23,7 +23,7 @@ fn yaml_and_json_give_the_same_keys() {
         for ending in ["\n", "\r\n", "\r"] {
             check(name, text.replace('\n', ending), &pairs, &[]);
         }
-        check(name, utf16(text, u16::to_le_bytes), &pairs, &[]);
+        check(name, utf16(&format!("\u{feff}{text}"), u16::to_le_bytes), &pairs, &[]);
     }
 }
 
@@ -301,7 +301,7 @@ fn toml_values_become_ordinary_text() {
     ];
     for name in ["a.toml", "- --format toml"] {
         check(name, text.replace('\n', "\r\n"), &pairs, &[]);
-        check(name, utf16(text, u16::to_le_bytes), &pairs, &[]);
+        check(name, utf16(&format!("\u{feff}{text}"), u16::to_le_bytes), &pairs, &[]);
     }
     check("a.toml", "a = 1\na = 2", &[], &["line 2: not TOML"]);
     assert!(!read_text("a.toml", "a = secret").messages[0].contains("secret"));

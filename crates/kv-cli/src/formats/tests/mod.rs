@@ -105,7 +105,6 @@ fn spreadsheet_variants_read_identically() {
     for text in texts {
         let marked = format!("\u{feff}{}", text.trim_start_matches('\u{feff}'));
         for bytes in [
-            utf16(&text, u16::to_le_bytes),
             utf16(&marked, u16::to_le_bytes),
             utf16(&marked, u16::to_be_bytes),
             marked.into_bytes(),
@@ -255,7 +254,7 @@ fn unsupported_files_are_named() {
     check("-", r#"{"format":"kv-snapshot","version":1}"#, &[], &["kvctl snapshot restore FILE"]);
     check("a.ini", "A=1,2\n", &[], &[".ini files are not supported"]);
     let lone_surrogate =
-        [utf16("key,value\na,", u16::to_le_bytes), vec![0, 0xd8, b'x', 0]].concat();
+        [utf16("\u{feff}key,value\na,", u16::to_le_bytes), vec![0, 0xd8, b'x', 0]].concat();
     check("-", lone_surrogate, &[], &["UTF-16 text is malformed"]);
 }
 
