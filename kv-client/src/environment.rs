@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::sync::Arc;
-use std::{env, fs, io};
+use std::{env, io};
 
 use kv_net::{Connector, UNIX_ADDRESS};
 

@@ -84,13 +84,13 @@ pub(crate) fn end_point(text: &str) -> Result<When, String> {
 fn end_of(text: &str, start: SystemTime) -> SystemTime {
     let last = text.trim().rsplit([' ', 'T']).next().unwrap_or_default();
     let is = |format| Time::strptime(format, last).is_ok();
-    let day = timestamp(start).to_zoned(TimeZone::system());
+    let day = timestamp(start).to_zoned_datetime(TimeZone::system());
     let next = if is("%T") {
         start + Duration::from_secs(1)
     } else if is("%R") {
         start + Duration::from_secs(60)
     } else if date_and_time(last, day.date()).is_some() {
-        day.tomorrow().and_then(|it| it.start_of_day()).map_or(start, SystemTime::from)
+        day.tomorrow().and_then(|it| it.start_of_day()?.try_into()).unwrap_or(start)
     } else {
         return start;
     };
@@ -109,9 +109,10 @@ fn local_zone() -> Result<TimeZone, String> {
 
 /// Parses a time. One without an offset needs the `zone`, and one without a date is its latest occurrence.
 fn parse_time(text: &str, now: SystemTime, zone: Result<TimeZone, String>) -> Result<When, String> {
+    let at = |time: Timestamp| time.try_into().map(When::Time).map_err(|_| EXAMPLES.to_owned());
     // The offset may follow a space, as in the output of `git log` and `psql`.
     if let Ok(time) = text.replacen(' ', "T", 1).replace(' ', "").parse::<Timestamp>() {
-        return Ok(When::Time(time.into()));
+        return at(time);
     }
     if let Some(text) = text.strip_suffix("UTC") {
         return parse_time(text.trim_end(), now, Ok(TimeZone::UTC));
@@ -128,9 +129,7 @@ fn parse_time(text: &str, now: SystemTime, zone: Result<TimeZone, String>) -> Re
     };
     let (time, shown) = (zone?.to_ambiguous_timestamp(local), local.strftime("%F %T"));
     match time.offset() {
-        AmbiguousOffset::Unambiguous { .. } => {
-            Ok(When::Time(time.unambiguous().map_err(|_out_of_range| EXAMPLES)?.into()))
-        }
+        AmbiguousOffset::Unambiguous { .. } => at(time.unambiguous().map_err(|_out_of_range| EXAMPLES)?),
         AmbiguousOffset::Fold { before, after } => {
             let [one, other] = [before, after].map(|offset| {
                 offset.to_timestamp(local).unwrap_or_default().display_with_offset(offset)
@@ -173,7 +172,7 @@ mod tests {
 
     #[test]
     fn times_are_local_and_in_the_past() {
-        let now = "2026-03-01T10:00:00+02:00".parse::<Timestamp>().unwrap().into();
+        let now = "2026-03-01T10:00:00+02:00".parse::<Timestamp>().unwrap().try_into().unwrap();
         let zone = || Ok(TimeZone::fixed(jiff::tz::offset(2)));
         let parsed = |text| match parse_time(text, now, zone())?.relative_to(now) {
             Point::Time(time) => Ok(format_utc(time)),

@@ -24,7 +24,6 @@ use crate::{
     error::{Effect, Error, ErrorKind, Result},
     net::job::NodeInfo,
 };
-use kv_runtime::Backoff;
 
 /// A handle to the cluster's status, members and leader. Created by [`Client::cluster`].
 ///

@@ -19,7 +19,6 @@ use crate::{
     },
     net::incompatible::recreated,
 };
-use kv_runtime::Backoff;
 
 /// If nothing changes, a node responds after this time, to show that it is alive.
 const POLL_TIMEOUT: Duration = Duration::from_secs(10);

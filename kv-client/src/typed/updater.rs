@@ -28,7 +28,7 @@ use crate::{
         keys::prefix,
     },
 };
-use kv_runtime::{Backoff, jittered};
+use kv_runtime::jittered;
 
 /// The pause between confirmations of the revision, and the longest pause after an error.
 const INTERVAL: Duration = Duration::from_secs(1);

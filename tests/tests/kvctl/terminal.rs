@@ -396,8 +396,9 @@ async fn job_on_a_pseudo_terminal_logs_no_value() {
         ("--dry-run", true),
         ("--dry-run --hide-values", false),
     ]) {
-        let job =
-            format!(r#"echo A=hunter{number} | "$KVCTL" apply - --prefix app/ {options}; true"#);
+        let job = format!(
+            r#"echo A=hunter{number} | "$KVCTL" apply - --format env --prefix app/ {options}; true"#
+        );
         let log = run_script(&cluster, &job, "").await;
         assert!(log.contains("app/A"), "{options}: {log}");
         assert_eq!(log.contains("hunter"), is_shown, "{options}: {log}");

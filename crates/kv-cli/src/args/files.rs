@@ -56,7 +56,7 @@ pub(crate) struct Reading {
     /// Skip and count invalid lines instead of stopping.
     #[arg(long)]
     pub(crate) skip_bad: bool,
-    /// Format of the file [default: detected].
+    /// Format of the file [default: by its name, or JSON].
     #[arg(long, value_name = "FORMAT")]
     pub(crate) format: Option<FileFormat>,
     /// Drop this field or column without a warning; can be repeated.
@@ -164,7 +164,7 @@ pub(crate) struct CsvOptions {
     /// The file has no header: each row is a key and a value.
     #[arg(long, conflicts_with_all = ["key_column", "value_column"])]
     pub(crate) no_header: bool,
-    /// Character between cells, or 'tab' [default: detected].
+    /// Character between cells, or 'tab' [default: by its name, or JSON].
     #[arg(long, value_name = "CHAR", value_parser = delimiter)]
     pub(crate) delimiter: Option<u8>,
 }

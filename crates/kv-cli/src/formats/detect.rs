@@ -1,4 +1,4 @@
-//! Detects a file's format from its first bytes, and failing that from its name.
+//! Tells a file's format from its name, and the shapes of JSON from their first bytes.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -11,7 +11,7 @@ use super::input::{Input, shell_name};
 use super::json::{ENTRY_FIELDS, LOST_ACCESS};
 use super::scanner::Scanner;
 use super::sink::Stop;
-use super::{comments, csv, map, to_yaml};
+use super::{comments, to_yaml};
 use crate::args::{FileFormat, Reading};
 
 pub(super) fn format(
@@ -19,6 +19,13 @@ pub(super) fn format(
     path: &Path,
     options: &Reading,
 ) -> Result<FileFormat, Stop> {
+    // With several files, the option is for those whose names say nothing.
+    let (named, is_json) = (named_format(path), extension(path).contains("json"));
+    if let Some(format) = options.format
+        && !(options.is_layer && (named.is_some() || is_json))
+    {
+        return Ok(format);
+    }
     if options.csv.is_given() {
         return Ok(FileFormat::Csv);
     }
@@ -37,83 +44,53 @@ pub(super) fn format(
     if first.is_empty() || is_json_entry(&first) {
         return Ok(FileFormat::Jsonl);
     }
+    if first.starts_with(b"```") && !options.skip_bad {
+        let hint = "remove the lines with ```";
+        return Err(Stop::file("the file starts with a Markdown code fence", hint));
+    }
+    if let Some(format) = named {
+        return Ok(format);
+    }
     let head = input.head()?.trim_ascii_start();
     let mut json = Vec::new();
     comments::strip(head).read_to_end(&mut json)?;
     let json = json.trim_ascii_start();
-    let extension = extension(path);
-    // Broken JSON is often valid YAML.
-    let apparent = apparent_format(head).filter(|_| !extension.contains("json"));
-    let named = named_format(path);
-    // A value such as `id,key,value` looks like a header.
-    let is_table = csv::has_header(head) && (named.is_none() || named != apparent);
     let has_entries = head.split(|byte| *byte == b'\n').any(is_json_entry);
     let opens_array = |rest: &[u8]| matches!(rest.trim_ascii_start(), [b'{' | b']', ..]);
     if json.strip_prefix(b"[").is_some_and(opens_array) {
         array(json)
-    } else if first.starts_with(b"```") && !is_table && !options.skip_bad {
-        Err(Stop::file("the file starts with a Markdown code fence", "remove the lines with ```"))
-    } else if named == Some(FileFormat::Yaml) && !is_table {
-        Ok(FileFormat::Yaml)
-    } else if let Some(format @ (FileFormat::Toml | FileFormat::Properties)) = named
-        && !json.starts_with(b"{")
-        && (first.iter().any(|it| b"=#!".contains(it)) || !csv::has_header(&first))
-    {
-        Ok(format)
     } else if is_range_response(head) {
         range_response(head)
-    } else if has_entries && options.skip_bad {
-        // Whatever precedes the first entry is skipped.
-        Ok(FileFormat::Jsonl)
-    } else if is_map(json) {
+    } else if is_map(json) && !(has_entries && options.skip_bad) {
         Ok(FileFormat::JsonMap)
-    } else if has_entries && apparent.is_none() {
+    } else if has_entries || first.starts_with(b"{") && first != b"{" {
         Ok(FileFormat::Jsonl)
-    } else if first.starts_with(b"{") {
-        Ok(if first == b"{" { FileFormat::Json } else { FileFormat::Jsonl })
     } else if json.starts_with(b"{") {
         Ok(FileFormat::Json)
-    } else if is_table {
-        Ok(FileFormat::Csv)
-    } else if extension == "ini" {
+    } else if is_json {
+        Ok(FileFormat::Jsonl)
+    } else if extension(path) == "ini" {
         let hint = format!(
             "convert it to JSON, as in {{\"KEY\": \"VALUE\"}}; or store the whole file as one value: kvctl put KEY --file {}",
             shell_name(path)
         );
         Err(Stop::file(".ini files are not supported", hint))
-    } else if let Some(format) = named.or(apparent) {
-        Ok(format)
-    } else if first.iter().any(|byte| csv::DELIMITERS.contains(byte)) && !options.skip_bad {
-        Ok(FileFormat::Csv)
     } else {
-        Ok(FileFormat::Jsonl)
+        let hint = "pass --format with yaml, env, toml, properties or csv";
+        Err(Stop::file("this is not JSON, and no file name tells its format", hint))
     }
 }
 
 /// Returns the format that a file's name suggests. JSON is recognized by its content alone.
 fn named_format(path: &Path) -> Option<FileFormat> {
     match extension(path).as_str() {
-        "csv" | "tsv" => Some(FileFormat::Csv),
+        "csv" | "tsv" | "md" => Some(FileFormat::Csv),
         "yaml" | "yml" => Some(FileFormat::Yaml),
         "toml" => Some(FileFormat::Toml),
         "properties" => Some(FileFormat::Properties),
         "env" => Some(FileFormat::Env),
+        extension if extension.contains("json") => None,
         _ => path.file_name()?.to_string_lossy().starts_with(".env.").then_some(FileFormat::Env),
-    }
-}
-
-/// Recognizes YAML and `.env` files by their first line that is not a comment.
-fn apparent_format(head: &[u8]) -> Option<FileFormat> {
-    let text = String::from_utf8_lossy(head);
-    let mut lines = text.split(['\r', '\n']).map(str::trim);
-    let line = lines.find(|line| !line.is_empty() && !line.starts_with('#'))?;
-    let name = line.split_once(": ").map(|(name, _)| name).or_else(|| line.strip_suffix(':'));
-    let is_yaml = matches!(line.split(' ').next(), Some("---" | "%YAML"))
-        || name.is_some_and(|name| !name.contains([',', ';', '\t', '|', '=', '{', '[']));
-    if map::is_assignment(line) && !line.contains('\t') {
-        Some(FileFormat::Env)
-    } else {
-        is_yaml.then_some(FileFormat::Yaml)
     }
 }
 

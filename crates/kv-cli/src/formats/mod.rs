@@ -67,10 +67,7 @@ pub(crate) fn read(
     emit: &mut dyn FnMut(Item) -> Result<(), Stop>,
 ) -> Result<(), Stop> {
     let mut input = Input::new(reader, path)?;
-    let format = match options.format {
-        Some(format) => format,
-        None => detect::format(&mut input, path, options)?,
-    };
+    let format = detect::format(&mut input, path, options)?;
     census::refuse_repeats(options, emit, |emit| {
         parse(input, format, options, &mut Sink::new(emit, options))
     })

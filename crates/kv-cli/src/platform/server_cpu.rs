@@ -7,7 +7,6 @@ use kv_net::tls::is_loopback;
 use kv_types::units::Address;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::net::IpAddr;
 
 /// Microseconds per tick in `/proc/PID/stat`. Linux reports CPU time in hundredths of a second on every platform.
 const TICK_US: u64 = 10_000;

@@ -1,6 +1,6 @@
 //! Builds the configuration of a node from its file, the environment and the flags.
 
-use std::{fs, io, path::Path};
+use std::path::Path;
 
 use tracing_subscriber::EnvFilter;
 

@@ -52,7 +52,6 @@ use crate::net::{
     job::{ControlJob, Job, LANES, Lane, WireResult},
     transport::{Transport, has_secret},
 };
-use kv_runtime::Backoff;
 
 /// The maximum number of batches in flight per lane: enough to keep both the network and the node busy. With more, the
 /// batches would only become smaller.

@@ -1,7 +1,6 @@
 //! [`Wanted`]: the file of `setup`, with the passwords that it refers to.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use kv_client::tools::read_password;

@@ -92,12 +92,6 @@ fn skip_text(row: &Row, sink: &mut Sink<'_>) -> Result<(), Stop> {
     )
 }
 
-/// Returns whether `head` has a header with the default column names.
-pub(super) fn has_header(head: &[u8]) -> bool {
-    declared_delimiter(head).is_some()
-        || delimiter_of_header(head, &DELIMITERS, &CsvOptions::default()).is_some()
-}
-
 /// Returns the delimiter from a first line such as `sep=;`, which Excel understands.
 fn declared_delimiter(head: &[u8]) -> Option<u8> {
     let line = head.split(|byte| matches!(byte, b'\r' | b'\n')).next()?;

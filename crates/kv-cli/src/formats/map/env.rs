@@ -11,7 +11,7 @@ use crate::formats::sink::{Invalid, Place, Stop, excerpt};
 const QUOTE: &str = "put the whole value in single quotes";
 
 /// Returns whether a line is `NAME=…` as a shell would accept it, with no space before the equals sign.
-pub(in crate::formats) fn is_assignment(line: &str) -> bool {
+fn is_assignment(line: &str) -> bool {
     line.split_once('=').is_some_and(|(left, _)| name(left).is_some_and(|it| left.ends_with(it)))
 }
 

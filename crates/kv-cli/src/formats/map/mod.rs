@@ -13,7 +13,6 @@ mod yaml;
 
 use std::io::Read as _;
 
-pub(super) use self::env::is_assignment;
 pub(crate) use self::keys::EMPTY_MAP_FIX;
 use kv_types::units::Warning;
 

@@ -2,6 +2,15 @@
 
 use super::*;
 
+/// Returns a file name for JSON, YAML or `NAME=value` lines.
+fn name_for(text: &str) -> &'static str {
+    match text.as_bytes() {
+        [b'{', ..] => "a.json",
+        [_, b'=', ..] => ".env",
+        _ => "a.yaml",
+    }
+}
+
 #[test]
 fn yaml_and_json_give_the_same_keys() {
     let yaml = "# app\ndb:\n  url: http://a/*b*/\n  pool: {size: 1.10, on: true}\nhosts:\n  - 'a \"b'\n  - port: 1e3\nno: {}\ndir/: {a: []}\n";
@@ -18,7 +27,8 @@ fn yaml_and_json_give_the_same_keys() {
         "no={}",
         "dir/a=[]",
     ];
-    for (name, text) in [("a.yml", yaml), ("-", yaml), ("a.jsonc", json), ("-", json)] {
+    for (name, text) in [("a.yml", yaml), ("- --format yaml", yaml), ("a.jsonc", json), ("-", json)]
+    {
         let name = &format!("{name} --lists json");
         for ending in ["\n", "\r\n", "\r"] {
             check(name, text.replace('\n', ending), &pairs, &[]);
@@ -45,7 +55,7 @@ fn json_map_is_imported_whole_or_not_at_all() {
 #[test]
 fn json_values_keeps_each_top_level_value_whole() {
     check("- --json-values", r#"{"a":{"n": 1.10},"b":null}"#, &[r#"a={"n": 1.10}"#, "b=null"], &[]);
-    check("- --json-values", "a:\n  n: 1.10\nb: ~", &[r#"a={"n":1.10}"#, "b=null"], &[]);
+    check("a.yaml --json-values", "a:\n  n: 1.10\nb: ~", &[r#"a={"n":1.10}"#, "b=null"], &[]);
 }
 
 #[test]
@@ -74,10 +84,9 @@ fn configuration_is_not_mistaken_for_an_export() {
 #[test]
 fn exports_are_not_mistaken_for_configuration() {
     check("-", "{\"k\":\"a\"}\n{\"k\":\"b\"}", &[], &["missing \"key\"", "missing \"key\""]);
-    check("-", "Report: March\nkey,value\na,1\n", &["a=1"], &["precedes the header"]);
+    check("t.csv", "Report: March\nkey,value\na,1\n", &["a=1"], &["precedes the header"]);
     check("- --skip-bad", "log: a\n{\"key\":\"a\",\"value\":\"1\"}", &["a=1"], &["invalid line 1"]);
     check(".env.json", r#"{"a":"1"}"#, &["a=1"], &[]);
-    check(".env", "key,value\na,1\n", &["a=1"], &[]);
     check("-", "// keys\n[{\"key\":\"a\",\"value\":\"1\"},]", &["a=1"], &[]);
 }
 
@@ -86,8 +95,13 @@ fn yaml_values_are_stored_as_written() {
     let text = "# settings\r\n---\r\na/b: no\r\nc: 1.10\r\nd: 'null'\r\ne: !!str\r\nf: |\r\n  x\r\n  y\r\n7: 007\r\n";
     check("x.yaml", text, &["a/b=no", "c=1.10", "d=null", "e=", "f=x\ny\n", "7=007"], &[]);
     let list = r#"on=["NO","007","22:22",1.10,"1",true,null]"#;
-    check("- --lists json", "on: [NO, 007, 22:22, 1.10, '1', true, ~]", &[list], &[]);
-    check("- --lists json", "on: [False, TRUE, 'False']", &[r#"on=[false,true,"False"]"#], &[]);
+    check("a.yaml --lists json", "on: [NO, 007, 22:22, 1.10, '1', true, ~]", &[list], &[]);
+    check(
+        "a.yaml --lists json",
+        "on: [False, TRUE, 'False']",
+        &[r#"on=[false,true,"False"]"#],
+        &[],
+    );
     check("x.yml", "<<: a\n!!int 1: b\n~: c", &["<<=a", "1=b", "~=c"], &[]);
     for (value, problem) in [
         ("!!binary a", "is not base64"),
@@ -117,9 +131,10 @@ fn damage_from_pasting_is_named() {
 #[test]
 fn nulls_need_a_decision() {
     for text in ["a:\n  b: null\nc: 1", "a:\n  b:\nc: 1", r#"{"a":{"b":null},"c":1}"#] {
-        check("-", text, &[], &["\"a/b\"…--nulls"]);
-        check("- --nulls empty", text, &["a/b=", "c=1"], &[]);
-        check("- --nulls skip --lists json", text, &["c=1"], &[]);
+        let name = name_for(text);
+        check(name, text, &[], &["\"a/b\"…--nulls"]);
+        check(&format!("{name} --nulls empty"), text, &["a/b=", "c=1"], &[]);
+        check(&format!("{name} --nulls skip --lists json"), text, &["c=1"], &[]);
     }
 }
 
@@ -136,7 +151,7 @@ fn no_file_may_repeat_a_key() {
         "a: [{b: 1,\n  b: 2}]",
         "{\"a\":{\"b\":1,\n\"b\":2}}",
     ] {
-        check("-", text, &[], &["is already defined on line 1"]);
+        check(name_for(text), text, &[], &["is already defined on line 1"]);
     }
 }
 
@@ -152,7 +167,7 @@ fn own_fields_and_earlier_maps_win_a_merge() {
         ("<<: [*b, *a]\ny: 3", &["y=3", "x=2"]),
     ] {
         let pairs = [&["a/x=1", "a/y/p=1", "b/x=2", "b/y/p=1"], pairs].concat();
-        check("-", format!("{anchors}{text}"), &pairs, &[]);
+        check("a.yaml", format!("{anchors}{text}"), &pairs, &[]);
     }
     for (text, message) in [
         ("c: {<<: *a, <<: *b}", "two merge keys"),
@@ -160,7 +175,7 @@ fn own_fields_and_earlier_maps_win_a_merge() {
         ("c: &c {<<: *c}", "contains it"),
         ("c: *later\nd: &later 1", "unknown anchor"),
     ] {
-        check("-", format!("{anchors}{text}"), &[], &[&format!("line 3…{message}")]);
+        check("a.yaml", format!("{anchors}{text}"), &[], &[&format!("line 3…{message}")]);
     }
 }
 
@@ -172,10 +187,10 @@ fn expansion_and_nesting_are_bounded() {
     };
     let long = "x".repeat(10_000);
     for (first, next) in [("[]", "[*, *]"), ("{a: 1}", "{<<: [*, *]}"), (&long, "[*, *]")] {
-        check("-", chain(first, next), &[], &["aliases expanded"]);
+        check("a.yaml", chain(first, next), &[], &["aliases expanded"]);
     }
     for text in [chain("1", "[*]"), "{\"a\":".repeat(9999), format!("a:\n{}", "- ".repeat(99))] {
-        check("-", text, &[], &["deeper than 64"]);
+        check(name_for(&text), &text, &[], &["deeper than 64"]);
     }
     check("-", format!("{{\"{long}\":{{}}}}"), &[], &["longer than 4096"]);
 }
@@ -193,12 +208,25 @@ fn env_values_are_stored_as_written() {
         (r#"B="a #\n\"\\\$""#, "a #\n\"\\$"),
         ("B=\"a\r\n\r\n# b\r\nC=1\"", "a\n\n# b\nC=1"),
     ] {
-        for name in [".env", ".env.production", "app.env", "-"] {
+        for name in [".env", ".env.production", "app.env", "- --format env"] {
             let text = format!("\u{feff}# a, b\r\nA=007\r\n{line}\r\nexported=1");
             check(name, text, &["A=007", &format!("B={value}"), "exported=1"], &[]);
         }
     }
-    check("-", "A=${HOME}\nB=\"a$b\"", &["A=${HOME}", "B=a$b"], &["not expanded", "not expanded"]);
+    check(
+        ".env",
+        "A=${HOME}\nB=\"a$b\"",
+        &["A=${HOME}", "B=a$b"],
+        &["not expanded", "not expanded"],
+    );
+}
+
+#[test]
+fn text_without_a_telling_name_needs_a_format() {
+    for text in ["a: 1", "A=1", "key,value\na,1", "[db]\na = 1"] {
+        check("-", text, &[], &["error: this is not JSON…pass --format"]);
+        check("a.txt", text, &[], &["error: this is not JSON…pass --format"]);
+    }
 }
 
 #[test]
@@ -243,13 +271,13 @@ fn env_errors_name_the_cause_but_not_the_value() {
 #[test]
 fn profiles_are_not_merged() {
     check(
-        "-",
+        "a.yaml",
         "a: 1\n---\nspring.config.activate.on-profile: test\nb: 2",
         &[],
         &["line 3: the file has several documents…later files override"],
     );
     check("a.properties", "a=1\n#---\nb=2", &[], &["error line 2…several documents"]);
-    check("-", "---\n# license\n---\na: 1\n---\n", &["a=1"], &[]);
+    check("a.yaml", "---\n# license\n---\na: 1\n---\n", &["a=1"], &[]);
     check("a.properties", "a=1\n# ---\n#-----\nb=2", &["a=1", "b=2"], &[]);
 }
 
@@ -285,7 +313,7 @@ fn invalid_yaml_that_0_6_0_accepted_still_works() {
 #[test]
 fn brackets_may_close_under_their_key() {
     let text = "a:\n  b: [\n    \"x\",\n    'y'\n  ]\n  c: {\n    \"d\": \"z\"\n  }\n";
-    check("- --lists json", text, &[r#"a/b=["x","y"]"#, "a/c/d=z"], &[]);
+    check("a.yaml --lists json", text, &[r#"a/b=["x","y"]"#, "a/c/d=z"], &[]);
 }
 
 #[test]

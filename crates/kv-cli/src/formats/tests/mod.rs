@@ -110,20 +110,20 @@ fn spreadsheet_variants_read_identically() {
             marked.into_bytes(),
             text.into_bytes(),
         ] {
-            check("-", bytes, &["hosts=a,b;c", "say=\"hé\" 🦀", "empty="], &[]);
+            check("t.csv", bytes, &["hosts=a,b;c", "say=\"hé\" 🦀", "empty="], &[]);
         }
     }
 }
 
 #[test]
 fn csv_options_choose_the_layout() {
-    check("-", "a,1\n", &[], &["error: found no CSV header…\"value\"; name…--no-header"]);
+    check("t.csv", "a,1\n", &[], &["error: found no CSV header…\"value\"; name…--no-header"]);
     check("- --no-header", "a;1,5\nb;2\n", &["a=1,5", "b=2"], &[]);
     check("- --no-header", "a;1,5\n", &[], &["error…--delimiter"]);
     check("- --no-header --delimiter ;", "a;1,5\n", &["a=1,5"], &[]);
     check("- --key-column Name --value-column ip", "IP,name\n1,a\n", &["a=1"], &[]);
-    check("-", "key,value_base64,lease,version\na,MQ==,7,1\nb,,0,1\n", &["a=1*", "b="], &[]);
-    check("-", "key,value,Value\n", &[], &["error line 1…several columns"]);
+    check("t.csv", "key,value_base64,lease,version\na,MQ==,7,1\nb,,0,1\n", &["a=1*", "b="], &[]);
+    check("t.csv", "key,value,Value\n", &[], &["error line 1…several columns"]);
     check("keys.CSV.zst", "a\n", &[], &["no CSV header"]);
     check("- --format csv", "", &[], &[]);
 }
@@ -131,18 +131,23 @@ fn csv_options_choose_the_layout() {
 #[test]
 fn csv_reports_what_it_leaves_out() {
     let titled = "[Settings], March\n\nkey;value\na;1\n";
-    check("-", titled, &["a=1"], &["warning line 1: skipped the text that precedes the header"]);
+    check(
+        "t.csv",
+        titled,
+        &["a=1"],
+        &["warning line 1: skipped the text that precedes the header"],
+    );
     let extra = ",key,value,TTL\n,a,1,\n0,b,2,60\n1,c,3,60\n";
     let pairs = ["a=1", "b=2", "c=3"];
     check(
-        "-",
+        "t.csv",
         extra,
         &["a=1"],
         &["warning line 3…--ignore 1", "error line 3…\"ttl\"…--ignore ttl"],
     );
-    check("- --ignore TTL --ignore 1", extra, &pairs, &[]);
-    check("-", "key, value\na, 1\n", &["a=1"], &["warning line 2…removed"]);
-    check("-", "key,value\na, 1\n", &["a= 1"], &["warning line 2…kept"]);
+    check("t.csv --ignore TTL --ignore 1", extra, &pairs, &[]);
+    check("t.csv", "key, value\na, 1\n", &["a=1"], &["warning line 2…removed"]);
+    check("t.csv", "key,value\na, 1\n", &["a= 1"], &["warning line 2…kept"]);
 }
 
 #[test]
@@ -156,11 +161,11 @@ fn invalid_csv_rows_name_their_line() {
         (b"Key,Value", "header is repeated"),
     ] {
         let text = [&b"key,value\r\n\r\na,\"1\r\n2\"\r\n"[..], row, b"\r\nc,3\r\n"].concat();
-        check("-", text, &["a=1\r\n2", "c=3"], &[&format!("invalid line 5…{pattern}")]);
+        check("t.csv", text, &["a=1\r\n2", "c=3"], &[&format!("invalid line 5…{pattern}")]);
     }
-    check("-", "key,value\na,\"1\nb,2\n", &[], &["error line 2…not closed"]);
-    check("-", "key,value\na,\"1", &[], &["invalid line 2…not closed"]);
-    check("-", "key, value\na, \"1\"\n", &[], &["invalid line 2…space precedes"]);
+    check("t.csv", "key,value\na,\"1\nb,2\n", &[], &["error line 2…not closed"]);
+    check("t.csv", "key,value\na,\"1", &[], &["invalid line 2…not closed"]);
+    check("t.csv", "key, value\na, \"1\"\n", &[], &["invalid line 2…space precedes"]);
 }
 
 #[test]
@@ -186,7 +191,7 @@ fn invalid_json_lines_have_a_reason() {
         (b"{\"key\":\"caf\xe9\"}", "not UTF-8"),
         (b"A 1", "not JSON…kvctl import --help"),
     ] {
-        check("-", line, &[], &[&format!("invalid line 1…{pattern}")]);
+        check("a.jsonl", line, &[], &[&format!("invalid line 1…{pattern}")]);
     }
 }
 
@@ -255,15 +260,16 @@ fn unsupported_files_are_named() {
     check("a.ini", "A=1,2\n", &[], &[".ini files are not supported"]);
     let lone_surrogate =
         [utf16("\u{feff}key,value\na,", u16::to_le_bytes), vec![0, 0xd8, b'x', 0]].concat();
-    check("-", lone_surrogate, &[], &["UTF-16 text is malformed"]);
+    check("t.csv", lone_surrogate, &[], &["UTF-16 text is malformed"]);
 }
 
 #[test]
 fn endless_entries_are_rejected() {
-    for (start, part) in
-        [("key,value\na,\"", "a row is longer"), ("[{\"flags\":\"", "an entry is longer")]
-    {
-        let outcome = read_from("-", BufReader::new(start.as_bytes().chain(io::repeat(b'x'))));
+    for (name, start, part) in [
+        ("t.csv", "key,value\na,\"", "a row is longer"),
+        ("-", "[{\"flags\":\"", "an entry is longer"),
+    ] {
+        let outcome = read_from(name, BufReader::new(start.as_bytes().chain(io::repeat(b'x'))));
         assert!(outcome.messages[0].contains(part), "{outcome:?}");
     }
 }
@@ -279,14 +285,14 @@ fn endless_files_are_streamed() {
     }
     // Each of them repeats one key.
     let options = Reading { is_checked: true, ..Reading::default() };
-    for (start, entry) in [
-        ("key,value\n", "a,1\n"),
-        ("[", r#"{"key":"a","flags":0,"value":"MQ=="},"#),
-        (r#"{"header":{},"kvs":["#, r#"{"key":"YQ==","value":"MQ=="},"#),
+    for (name, start, entry) in [
+        ("t.csv", "key,value\n", "a,1\n"),
+        ("-", "[", r#"{"key":"a","flags":0,"value":"MQ=="},"#),
+        ("-", r#"{"header":{},"kvs":["#, r#"{"key":"YQ==","value":"MQ=="},"#),
     ] {
         let reader = BufReader::new(start.as_bytes().chain(Cycle(entry.bytes().cycle())));
         let mut count = 0;
-        let ended = read(Box::new(reader), Path::new("-"), &options, &mut |item| {
+        let ended = read(Box::new(reader), Path::new(name), &options, &mut |item| {
             assert_matches!(item, Item::Entry(..));
             count += 1;
             if count < 20_000 { Ok(()) } else { Err(Stop::Cancelled) }
@@ -300,11 +306,21 @@ fn rule_of_a_table_is_no_key() {
     for rule in ["|---|---|", "| :-- | --: |", "|-|-|", "|-----+-------|"] {
         check("t.md", format!("| key | value |\r\n{rule}\r\n| a | 1 |\r\n"), &["a=1"], &[]);
     }
-    check("-", "key|value\n---|---\na|1\n---|---\n", &["a=1"], &["line 4: skipped a table's rule"]);
+    check(
+        "t.csv",
+        "key|value\n---|---\na|1\n---|---\n",
+        &["a=1"],
+        &["line 4: skipped a table's rule"],
+    );
     check("- --no-header", "-|-\na|1\n", &["a=1"], &["line 1: skipped a table's rule"]);
-    check("-", "key|value\n\"-\"|-\n", &["-=-"], &[]);
-    check("-", "key,value\n---,---\n", &["---=---"], &[]);
-    check("-", "|key|value|\n|-|-|\n|a|1\\|2|\n", &[], &["invalid line 3: `\\|` is not supported"]);
+    check("t.csv", "key|value\n\"-\"|-\n", &["-=-"], &[]);
+    check("t.csv", "key,value\n---,---\n", &["---=---"], &[]);
+    check(
+        "t.csv",
+        "|key|value|\n|-|-|\n|a|1\\|2|\n",
+        &[],
+        &["invalid line 3: `\\|` is not supported"],
+    );
 }
 
 #[test]
@@ -312,13 +328,13 @@ fn markdown_table_is_read_as_it_is_shown() {
     let text = "# Flags\n\n| key | value |\n|---|---|\n| `a` | `1` |\n| b | \"2\" |\n| c | `x` or `y` |\n\n## Notes\n";
     let pairs = ["a=1", "b=\"2\"", "c=`x` or `y`"];
     check("t.md", text, &pairs, &["line 1: skipped", "line 9: skipped the text"]);
-    check("-", "|key|value|\n|-|-|\n| a | `1` |\n", &["a=1"], &[]);
-    check("-", "key|value\n-|-\na|1\nlost\n", &["a=1"], &["invalid line 4"]);
+    check("t.csv", "|key|value|\n|-|-|\n| a | `1` |\n", &["a=1"], &[]);
+    check("t.csv", "key|value\n-|-\na|1\nlost\n", &["a=1"], &["invalid line 4"]);
     for rest in ["team|phone\n-|-\nops|5\n", "\"A note\n\nb|2\n"] {
         let text = format!("key|value\n-|-\na|1\n\n{rest}");
-        check("-", text, &["a=1"], &["error line 5: the table has ended"]);
+        check("t.csv", text, &["a=1"], &["error line 5: the table has ended"]);
     }
-    check("-", "key|value\n`a`|1\n", &["`a`=1"], &[]);
+    check("t.csv", "key|value\n`a`|1\n", &["`a`=1"], &[]);
 }
 
 proptest! {
@@ -337,7 +353,7 @@ proptest! {
         let mut writer = ::csv::WriterBuilder::new().delimiter(delimiter).from_writer(Vec::new());
         writer.write_record(["key", "value"]).unwrap();
         rows.iter().for_each(|(key, value)| writer.write_record([key, value]).unwrap());
-        prop_assert_eq!(&read_text("-", writer.into_inner().unwrap()).pairs(), &expected);
+        prop_assert_eq!(&read_text("t.csv", writer.into_inner().unwrap()).pairs(), &expected);
 
         let objects = rows.iter().map(|(key, value)| serde_json::json!({"key": key, "value": value}));
         let array = serde_json::to_vec_pretty(&Vec::from_iter(objects)).unwrap();

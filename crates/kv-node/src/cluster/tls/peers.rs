@@ -115,8 +115,8 @@ impl NodeTls {
         }
         addresses.extend(self.configured_peers.lock().iter().cloned());
         let known = addresses.iter().filter(|it| certificate.fits(it)).map(|it| host_of(it));
-        let listed = certificate.hosts.iter().map(String::as_str).filter(|it| !it.contains('*'));
-        let names: Vec<String> = known.chain(listed).map(str::to_owned).collect();
+        let listed = certificate.hosts.iter().filter(|it| !it.contains('*')).cloned();
+        let names: Vec<String> = known.chain(listed).collect();
         let resolves = |name: String| async move {
             let found = lookup_host((name, 0)).await;
             found.is_ok_and(|mut found| found.any(|it| it.ip().to_canonical() == from))
