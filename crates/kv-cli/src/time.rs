@@ -129,7 +129,9 @@ fn parse_time(text: &str, now: SystemTime, zone: Result<TimeZone, String>) -> Re
     };
     let (time, shown) = (zone?.to_ambiguous_timestamp(local), local.strftime("%F %T"));
     match time.offset() {
-        AmbiguousOffset::Unambiguous { .. } => at(time.unambiguous().map_err(|_out_of_range| EXAMPLES)?),
+        AmbiguousOffset::Unambiguous { .. } => {
+            at(time.unambiguous().map_err(|_out_of_range| EXAMPLES)?)
+        }
         AmbiguousOffset::Fold { before, after } => {
             let [one, other] = [before, after].map(|offset| {
                 offset.to_timestamp(local).unwrap_or_default().display_with_offset(offset)

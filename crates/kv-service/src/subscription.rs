@@ -1,8 +1,11 @@
-//! [`Subscription`]: the watches of one stream.
+//! [`Subscription`]: the watches of one stream of etcd's protocol, or of one native connection.
 //!
 //! An idle watch is an entry here and one in the node's index. A change of its keys makes it *due*: it then takes its events from
 //! the cache or the memtables, and waits again. If those lack them, or there is no memory, it *lags*, and a task reads them.
 //! Watches of the same keys that are due together share all of that.
+//!
+//! A [`LongPoll`] is a watch that ends with its first update. That may be a transient error, or only its position, so that the
+//! client can continue at another node.
 //!
 //! # Invariants
 //! 1. A watch waits in the index, or is in exactly one of the inbox, `due`, `held`, `lagging` and a read.
@@ -12,7 +15,9 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     future::poll_fn,
+    pin::Pin,
     sync::Arc,
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
@@ -23,14 +28,14 @@ use kv_node::{
 };
 use kv_replica::pipeline::WatchId;
 use kv_runtime::invariant;
-use kv_state::{answer_bytes, response_size::memory_bytes};
+use kv_state::answer_bytes;
 use kv_types::{Change, Fault, KeyRange, Response, Threshold, WatchRequest};
 use tokio::{
-    task::{self, JoinSet, coop::consume_budget},
-    time::sleep,
+    task::{self, JoinSet, coop::poll_proceed},
+    time::{Instant, Sleep, sleep},
 };
 
-use super::{Charge, MemoryBudget, RequestContext, Service, WatchPermit};
+use super::{Charge, MemoryBudget, RequestContext, Service, WatchPermit, watch::charged};
 
 /// The memory of a watch beyond its keys, as measured and rounded up.
 const WATCH_BYTES: usize = 320;
@@ -40,8 +45,12 @@ const _: () =
     assert!(WATCH_BYTES + RANGE_BYTES < MemoryBudget::WATCH, "the rehearsal relies on it");
 /// The reads of the history that one stream runs at once.
 const READS_MAX: Threshold = Threshold::new("stream reads", 4);
+/// The same for a native connection, whose watches share none.
+const POLL_READS_MAX: Threshold = Threshold::new("poll reads", 16);
 /// The delay before a read is repeated after a transient error.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The further time for a read that has timed out once.
+const SLOW_READ_TIME: Duration = Duration::from_secs(30);
 /// How often a request for [`Update::Synced`] checks whether the index has caught up.
 const SYNC_POLL: Duration = Duration::from_millis(1);
 
@@ -67,6 +76,7 @@ pub struct Subscription<T> {
     limit: Option<u64>,
     /// The highest revision that has been delivered.
     delivered: u64,
+    sync_timer: Option<Pin<Box<Sleep>>>,
 }
 
 #[derive(Debug)]
@@ -78,7 +88,19 @@ struct Watch<T> {
     previous: bool,
     /// It gets an update even if there are no changes.
     must_report: bool,
+    poll: Option<Arc<LongPoll>>,
     data: T,
+}
+
+/// The terms of a watch that ends with its first update. Its owner admits it, and removes it then.
+#[derive(Debug)]
+pub(super) struct LongPoll {
+    /// The login of a native connection can change between two requests.
+    pub(super) ctx: Arc<RequestContext>,
+    /// The position that the client knows.
+    pub(super) client_after: u64,
+    /// The time from which it ends even without changes.
+    pub(super) deadline: Instant,
 }
 
 /// The id of a watch, and its entry, which tells it from an earlier one with that id.
@@ -99,6 +121,14 @@ struct Group {
     keys: Vec<Key>,
     request: WatchRequest,
     hold: Option<Hold>,
+    /// A long poll is in a group of its own.
+    poll: Option<Arc<LongPoll>>,
+}
+
+impl Group {
+    fn ctx<'a>(&'a self, of_stream: &'a RequestContext) -> &'a RequestContext {
+        self.poll.as_ref().map_or(of_stream, |poll| &poll.ctx)
+    }
 }
 
 /// What a stream has to send next.
@@ -114,6 +144,8 @@ pub enum Update {
         revision: u64,
         /// The memory to hold until they are sent.
         memory: Charge,
+        /// The history that a long poll has held.
+        hold: Option<Hold>,
     },
     /// These watches have been removed: their history is compacted, their permission withdrawn, or their next events too large.
     Ended(Vec<i64>, Fault),
@@ -139,6 +171,7 @@ impl<T> Subscription<T> {
             sync_from: None,
             limit: None,
             delivered: 0,
+            sync_timer: None,
         }
     }
 
@@ -164,10 +197,18 @@ impl<T> Subscription<T> {
             &mut self.permit,
         )?;
         let watchers = &self.service.watchers;
-        let entry = watchers.register(Arc::clone(&ranges));
+        let entry = watchers.register(Arc::clone(&ranges), None);
         self.watches.insert(
             id,
-            Box::new(Watch { entry, ranges, after, previous, must_report: false, data }),
+            Box::new(Watch {
+                entry,
+                ranges,
+                after,
+                previous,
+                must_report: false,
+                poll: None,
+                data,
+            }),
         );
         let pin = Some(watchers.pin()).filter(|pin| pin.revision() <= after);
         let hold =
@@ -178,18 +219,37 @@ impl<T> Subscription<T> {
         Ok(())
     }
 
-    /// Removes a watch, and returns whether it existed.
-    pub fn remove(&mut self, id: i64) -> bool {
-        let Some(watch) = self.watches.remove(&id) else { return false };
+    /// Adds a long poll that has been admitted. Its id must be free. `hold` keeps the history after its position readable.
+    pub(super) fn insert_poll(
+        &mut self,
+        id: i64,
+        WatchRequest { ranges, after, previous, .. }: WatchRequest,
+        poll: Arc<LongPoll>,
+        hold: Option<Hold>,
+        data: T,
+    ) {
+        let ranges = Arc::<[_]>::from(ranges);
+        let entry = self.service.watchers.register(Arc::clone(&ranges), Some(after));
+        let (must_report, poll) = (false, Some(poll));
+        let watch = Watch { entry, ranges, after, previous, must_report, poll, data };
+        self.watches.insert(id, Box::new(watch));
+        self.due.push_back(Due { key: (id, entry), hold });
+    }
+
+    /// Removes a watch, and returns the front end's data if it existed.
+    pub fn remove(&mut self, id: i64) -> Option<T> {
+        let watch = self.watches.remove(&id)?;
         self.service.watchers.unregister(watch.entry);
-        self.permit.release(bytes_of(&watch.ranges));
+        if watch.poll.is_none() {
+            self.permit.release(bytes_of(&watch.ranges));
+        }
         // A client that does not read could otherwise fill the queue with watches that it has removed.
         if self.due.len() > 2 * self.watches.len() + 64 {
             self.due.retain(|Due { key, .. }| {
                 self.watches.get(&key.0).is_some_and(|it| it.entry == key.1)
             });
         }
-        true
+        Some(watch.data)
     }
 
     /// Returns the front end's data of a watch.
@@ -212,6 +272,13 @@ impl<T> Subscription<T> {
         }
     }
 
+    /// Makes a watch look for changes, as a long poll must at its deadline.
+    pub(super) fn interrupt(&self, id: i64) {
+        if let Some(watch) = self.watches.get(&id) {
+            self.service.watchers.interrupt(watch.entry);
+        }
+    }
+
     /// Requests an [`Update::Synced`] at `revision` or later. An earlier request must have had its update.
     pub const fn sync(&mut self, revision: u64) {
         self.sync_from = Some(revision);
@@ -219,32 +286,41 @@ impl<T> Subscription<T> {
 
     /// Waits for the next update. Dropping the future loses nothing.
     pub async fn next(&mut self) -> Update {
+        poll_fn(|cx| self.poll_next(cx)).await
+    }
+
+    pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Update> {
+        let reads_max =
+            |group: &Group| if group.poll.is_some() { POLL_READS_MAX } else { READS_MAX };
         loop {
             invariant!(self.queued().is_sorted_by(|a, b| a < b), "a watch is queued twice");
-            consume_budget().await;
-            while self.reads.len() < READS_MAX.get()
-                && let Some(group) = self.lagging.pop_front()
+            let budget = ready!(poll_proceed(cx));
+            while let Some(group) =
+                self.lagging.pop_front_if(|it| self.reads.len() < reads_max(it).get())
             {
                 self.start_read(group);
             }
             let update = if !self.reads.is_empty()
-                && let Some(read) = self.reads.try_join_next_with_id()
+                && let Poll::Ready(Some(read)) = self.reads.poll_join_next_with_id(cx)
             {
                 read.ok().and_then(|read| self.finish_read(read))
             } else if let Some(group) = self.next_group() {
                 self.read_memory(group)
             } else if let Some(revision) = self.try_sync() {
                 Some(Update::Synced(revision))
+            } else if self.inbox.poll_filled(cx).is_ready() {
+                None
+            } else if self.limit.is_some() || !self.due.is_empty() {
+                let timer = self.sync_timer.get_or_insert_with(|| Box::pin(sleep(SYNC_POLL)));
+                ready!(timer.as_mut().poll(cx));
+                self.sync_timer = None;
+                None
             } else {
-                kv_runtime::select! {
-                    biased;
-                    () = poll_fn(|context| self.inbox.poll_filled(context)) => None,
-                    Some(Ok(read)) = self.reads.join_next_with_id(), if !self.reads.is_empty() => self.finish_read(read),
-                    () = async { sleep(SYNC_POLL).await }, if self.limit.is_some() || !self.due.is_empty() => None,
-                }
+                return Poll::Pending;
             };
+            budget.made_progress();
             if let Some(update) = update {
-                return update;
+                return Poll::Ready(update);
             }
         }
     }
@@ -288,7 +364,9 @@ impl<T> Subscription<T> {
         let (mut group, limit) = (None::<Group>, self.limit);
         let is_held = |hold: &Option<Hold>| hold.as_ref().is_some_and(Hold::is_held);
         while let Some(due) = self.due.pop_front() {
-            let Some(&mut Watch { ref ranges, after, previous, .. }) = self.watch(due.key) else {
+            let Some(&mut Watch { ref ranges, after, previous, ref poll, .. }) =
+                self.watch(due.key)
+            else {
                 continue;
             };
             match &mut group {
@@ -296,11 +374,13 @@ impl<T> Subscription<T> {
                 None => {
                     let request =
                         WatchRequest { ranges: ranges.to_vec(), after, previous, wait_ms: 0 };
-                    group = Some(Group { keys: vec![due.key], request, hold: due.hold });
+                    let (keys, hold, poll) = (vec![due.key], due.hold, poll.clone());
+                    group = Some(Group { keys, request, hold, poll });
                 }
-                Some(Group { keys, request, hold })
-                    if (request.after, request.previous, &*request.ranges)
-                        == (after, previous, &**ranges)
+                Some(Group { keys, request, hold, poll: None })
+                    if poll.is_none()
+                        && (request.after, request.previous, &*request.ranges)
+                            == (after, previous, &**ranges)
                         && is_held(hold) == is_held(&due.hold) =>
                 {
                     keys.push(due.key);
@@ -346,19 +426,11 @@ impl<T> Subscription<T> {
 
     /// Serves a group from the cache or the memtables, or lets it lag.
     fn read_memory(&mut self, mut group: Group) -> Option<Update> {
-        let (service, ctx) = (&self.service, &self.ctx);
-        let cached = service
-            .dispatcher
-            .consensus
-            .is_recovered()
-            .then(|| service.state.changes_in_memory(&group.request));
-        let charged = cached.flatten().and_then(|(changes, revision)| {
-            let response = Response::Changes { revision, changes };
-            ctx.payer_of_events()
-                .try_charge(memory_bytes(&response))
-                .map(|memory| (response, memory))
-        });
-        let Some((response, memory)) = charged else {
+        let (service, ctx) = (&self.service, group.ctx(&self.ctx));
+        let cached = service.changes_in_memory(&group.request);
+        let page =
+            cached.map(|(changes, revision)| charged(&ctx.payer_of_events(), changes, revision));
+        let Some(Ok((response, memory))) = page else {
             group.hold = service.renew_hold(ctx, group.hold.as_ref(), group.request.after);
             self.lagging.push_back(group);
             // The others must not wait for it.
@@ -368,16 +440,25 @@ impl<T> Subscription<T> {
         if matches!(&response, Response::Changes { changes, .. } if !changes.is_empty()) {
             let key = || group.request.ranges.first().map(|range| range.start.clone());
             service.record_cost(ctx, answer_bytes(&response), Duration::ZERO, key);
-            service.record_watch(ctx, Ok(&response));
         }
         self.finish(group, Ok((response, memory)))
     }
 
     fn start_read(&mut self, group: Group) {
-        let (service, ctx) = (Arc::clone(&self.service), self.ctx.clone());
+        let (service, ctx) = (Arc::clone(&self.service), group.ctx(&self.ctx).clone());
         let (request, hold) = (group.request.clone(), group.hold.clone());
+        let deadline = group.poll.as_ref().map(|poll| poll.deadline);
         let read = kv_runtime::spawn_in(&mut self.reads, async move {
-            let result = service.read_page(&ctx, request, hold).await;
+            if let Some(deadline) = deadline {
+                return service.read_page(&ctx, request, hold, deadline).await;
+            }
+            let mut result =
+                service.read_page(&ctx, request.clone(), hold.clone(), Instant::now()).await;
+            // A revision is read as a whole, so retries with the same timeout would never get past a large one.
+            if matches!(result, Err(Fault::Timeout { .. })) {
+                result =
+                    service.read_page(&ctx, request, hold, Instant::now() + SLOW_READ_TIME).await;
+            }
             if result.as_ref().is_err_and(|error| !is_final(error)) {
                 sleep(RETRY_DELAY).await;
             }
@@ -394,7 +475,7 @@ impl<T> Subscription<T> {
 
     /// Makes a group look for the changes after `revision`.
     fn requeue(&mut self, group: &Group, revision: u64) {
-        let hold = self.service.renew_hold(&self.ctx, group.hold.as_ref(), revision);
+        let hold = self.service.renew_hold(group.ctx(&self.ctx), group.hold.as_ref(), revision);
         self.due.extend(group.keys.iter().map(|&key| Due { key, hold: hold.clone() }));
     }
 
@@ -403,8 +484,11 @@ impl<T> Subscription<T> {
         group.keys.retain(|key| self.watch(*key).is_some());
         let (mut revision, mut changes, memory) = match result {
             Ok((Response::Changes { revision, changes }, memory)) => (revision, changes, memory),
-            Err(error) if is_final(&error) => return Some(self.end(&group, error)),
-            Ok(_) | Err(_) => {
+            Err(error) if is_final(&error) || group.poll.is_some() => {
+                return Some(self.end(&group, error));
+            }
+            other => {
+                self.service.record_watch(&self.ctx, other.as_ref().map(|_| 0));
                 self.requeue(&group, group.request.after);
                 return None;
             }
@@ -420,23 +504,29 @@ impl<T> Subscription<T> {
                     .all(|it| group.request.after < it.revision && it.revision <= revision),
             "a page has changes outside its revisions"
         );
-        if !self.service.watchers.resume(&self.inbox, &group.keys, revision) {
+        let poll = group.poll.as_deref();
+        let mut ends = poll.is_some_and(|it| !changes.is_empty() || Instant::now() >= it.deadline);
+        if !ends && !self.service.watchers.resume(&self.inbox, &group.keys, revision) {
             self.requeue(&group, revision);
         }
+        // After that, because a later compaction or shutdown wakes only the watches that wait.
+        ends = ends || poll.is_some_and(|it| !self.service.may_wait(it.client_after));
         // A position that has not moved may be in the future, which no response must report.
         let is_reached =
             revision > group.request.after || revision <= self.service.watchers.revision();
         // After that, because a later change of permissions wakes only the watches that wait.
-        if let Err(error) = self.service.authorize_watch(&self.ctx, &group.request) {
-            self.service.record_watch(&self.ctx, Err(&error));
+        if let Err(error) = self.service.authorize_watch(group.ctx(&self.ctx), &group.request) {
             return Some(self.end(&group, error));
+        }
+        if ends || !changes.is_empty() {
+            self.service.record_watch(group.ctx(&self.ctx), Ok(changes.len()));
         }
         let mut watches = Vec::with_capacity(group.keys.len());
         for key in group.keys {
             let Some(watch) = self.watch(key) else { continue };
             assert_eq!(watch.after, group.request.after, "a page must begin where its watch is");
             watch.after = revision;
-            if std::mem::take(&mut watch.must_report) && is_reached || !changes.is_empty() {
+            if std::mem::take(&mut watch.must_report) && is_reached || ends || !changes.is_empty() {
                 watches.push(key.0);
             }
         }
@@ -444,14 +534,20 @@ impl<T> Subscription<T> {
             return None;
         }
         self.delivered = self.delivered.max(revision);
-        Some(Update::Changes { watches, changes, revision, memory })
+        Some(Update::Changes {
+            watches,
+            changes,
+            revision,
+            memory,
+            hold: group.hold.filter(|_| ends),
+        })
     }
 
     fn end(&mut self, group: &Group, error: Fault) -> Update {
-        Update::Ended(
-            group.keys.iter().map(|key| key.0).filter(|id| self.remove(*id)).collect(),
-            error,
-        )
+        self.service.record_watch(group.ctx(&self.ctx), Err(&error));
+        let ids = group.keys.iter().map(|key| key.0);
+        let ended = ids.filter(|id| group.poll.is_some() || self.remove(*id).is_some());
+        Update::Ended(ended.collect(), error)
     }
 }
 

@@ -1,12 +1,6 @@
-//! Watch requests, which wait for a change.
+//! Admits watches, and reads their changes.
 
-use std::{
-    future::poll_fn,
-    iter,
-    ops::ControlFlow::{Break, Continue},
-    sync::Arc,
-    time::Duration,
-};
+use std::{iter, sync::Arc, time::Duration};
 
 use kv_net::Reservation;
 use kv_state::{
@@ -16,22 +10,20 @@ use kv_state::{
     validation,
 };
 use kv_telemetry::audit::ResponseRecord;
-use kv_types::{Fault, Overload, Response, Success, WatchRequest};
+use kv_types::{Change, Fault, Overload, Response, Success, WatchRequest};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Charge, MemoryUse, Operation, RequestContext, Service, shared_reads::Turn};
 use kv_node::{
-    base::{holds::Hold, read_request::ReadRequest},
+    auth::AuthContext,
+    base::{account::Payer, holds::Hold, read_request::ReadRequest},
     clients::Counted,
     dispatch::dispatcher::Job,
     handle::pending::Batch,
-    read::watchers::{Polled, WatchInbox},
 };
 
 /// The time that a read of history may take beyond the timeout of its request.
-pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// The further time for a read of a stream that has timed out once.
-const SLOW_READ_TIME: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The memory of a range beyond its keys.
 const RANGE_BYTES: usize = 256;
 
@@ -107,45 +99,10 @@ impl Service {
         Ok(())
     }
 
-    /// Returns the next changes of an admitted watch, with the memory that they occupy.
-    ///
-    /// If there are none when the request's wait time is over, returns only its new position. Dropping
-    /// the future instead would lose that progress, and a compaction could then cancel the watch. `hold` keeps the history
-    /// after that position readable.
-    ///
-    /// # Errors
-    /// `Compacted`; `Denied` or `LoginRefused` as soon as the permission is withdrawn; or a temporary error.
-    pub async fn watch(
-        &self,
-        ctx: &RequestContext,
-        request: WatchRequest,
-        hold: Option<Hold>,
-    ) -> Result<(Response, Charge), Fault> {
-        let result = self.next_changes(ctx, request, hold, Instant::now()).await;
-        self.record_watch(ctx, result.as_ref().map(|(response, _)| response));
-        result
-    }
-
-    /// Like [`watch`](Self::watch), for a stream. A revision is read as a whole, so if that takes too long once, retries with the same
-    /// timeout would never get past it.
-    pub(super) async fn read_page(
-        &self,
-        ctx: &RequestContext,
-        request: WatchRequest,
-        hold: Option<Hold>,
-    ) -> Result<(Response, Charge), Fault> {
-        let mut result =
-            self.next_changes(ctx, request.clone(), hold.clone(), Instant::now()).await;
-        if matches!(result, Err(Fault::Timeout { .. })) {
-            result = self.next_changes(ctx, request, hold, Instant::now() + SLOW_READ_TIME).await;
-        }
-        self.record_watch(ctx, result.as_ref().map(|(response, _)| response));
-        result
-    }
-
-    pub(super) fn record_watch(&self, ctx: &RequestContext, result: Result<&Response, &Fault>) {
-        if let Ok(Response::Changes { changes, .. }) = result {
-            self.telemetry.metrics.watch_events.add(changes.len() as u64);
+    /// Records the number of events in an update, or an error.
+    pub(super) fn record_watch(&self, ctx: &RequestContext, result: Result<usize, &Fault>) {
+        if let Ok(events) = result {
+            self.telemetry.metrics.watch_events.add(events as u64);
         }
         self.record(
             ctx,
@@ -169,18 +126,11 @@ impl Service {
         auth.check_all(request.ranges.iter().map(|range| Need::Read(Keys::Range(range))))
     }
 
-    /// Serves a request from memory, or registers it to be woken through `inbox`.
-    pub(super) fn poll_changes(
-        &self,
-        request: &WatchRequest,
-        client_after: u64,
-        inbox: &Arc<WatchInbox>,
-    ) -> Polled {
-        match self.dispatcher.consensus.is_recovered() {
-            true => self.watchers.poll(request, client_after, inbox),
-            // The read reports that the node is still recovering its data.
-            false => Polled::NotCached,
-        }
+    /// Returns the changes for a request and the revision up to which they are complete, unless they are not in memory, or would
+    /// take too long to find there.
+    pub(super) fn changes_in_memory(&self, request: &WatchRequest) -> Option<(Vec<Change>, u64)> {
+        // Otherwise the read reports that the node is still recovering its data.
+        self.dispatcher.consensus.is_recovered().then(|| self.state.changes_in_memory(request))?
     }
 
     /// Returns a new hold for a watch that is now at `position`.
@@ -198,123 +148,116 @@ impl Service {
         !self.watchers.is_compacted(client_after) && !self.local.lifecycle.is_winding_down()
     }
 
-    /// Like [`watch`](Self::watch), without recording the result. The timeouts for reads and memory start no earlier than `not_before`.
-    pub(super) async fn next_changes(
+    /// Returns the next changes for a request with their memory, or else its new position. It waits for the disk and for memory,
+    /// but not for a change. Their timeouts start no earlier than `not_before`.
+    pub(super) async fn read_page(
         &self,
         ctx: &RequestContext,
         mut request: WatchRequest,
         mut hold: Option<Hold>,
         not_before: Instant,
     ) -> Result<(Response, Charge), Fault> {
-        let auth = Arc::new(Arc::unwrap_or_clone(self.auth_of(ctx)).for_open_watch());
         let node = self.local.node();
-        let permission = ReadRequest::Changes(request.clone(), None);
-        auth.check_read(&permission)?;
-        let wait = Duration::from_millis(request.wait_ms.into());
-        let inbox = WatchInbox::new(ctx.client_id());
-        let (client_after, wait_until) = (request.after, Instant::now() + wait);
-        let next_deadline = || Instant::now().max(wait_until).max(not_before) + READ_TIMEOUT;
-        let first_key = request.ranges.first().map(|range| range.start.clone());
-        let record_cost =
-            |bytes, reading| self.record_cost(ctx, bytes, reading, || first_key.clone());
+        if Instant::now() > not_before + READ_TIMEOUT {
+            return Err(Overload::ReadQueue.at(node));
+        }
+        let auth = Arc::new(Arc::unwrap_or_clone(self.auth_of(ctx)).for_open_watch());
+        auth.check_read(&ReadRequest::Changes(request.clone(), None))?;
+        let next_deadline = || Instant::now().max(not_before) + READ_TIMEOUT;
         let (mut payer, mut prepaid) = (ctx.payer_of_events(), Charge::default());
         loop {
-            let polled = self.poll_changes(&request, client_after, &inbox);
-            let turn = match polled {
-                Polled::NotCached if self.dispatcher.consensus.is_recovered() => {
-                    let is_pinned = hold.as_ref().is_some_and(Hold::is_held);
-                    Box::pin(self.history_reads.turn(&request, is_pinned)).await
-                }
-                Polled::Ready(..) | Polled::Pending(_) | Polled::NotCached => Turn::Read(None),
-            };
-            let found = match (polled, turn) {
-                (_, Turn::Shared(page)) if page.changes().is_empty() => {
-                    request.after = page.revision();
-                    continue;
-                }
-                (_, Turn::Shared(page)) => {
-                    auth.recheck_read(&permission)?;
-                    let bytes = page.changes().iter().map(event_bytes).sum();
-                    Break(payer.try_charge(bytes).ok_or(bytes).map(|charge| {
-                        let (revision, changes) = (page.revision(), page.changes().to_vec());
-                        let response = Response::Changes { revision, changes };
-                        record_cost(answer_bytes(&response), Duration::ZERO);
-                        (response, charge)
-                    }))
-                }
-                (Polled::Pending(watcher), Turn::Read(_)) => Continue(watcher),
-                (Polled::Ready(changes, revision), Turn::Read(_)) => {
-                    auth.recheck_read(&permission)?;
-                    // The cache may evict these events before they are sent.
-                    let response = Response::Changes { revision, changes };
-                    record_cost(answer_bytes(&response), Duration::ZERO);
-                    let bytes = memory_bytes(&response);
-                    Break(payer.try_charge(bytes).map(|charge| (response, charge)).ok_or(bytes))
-                }
-                (Polled::NotCached, Turn::Read(reading)) => {
-                    let read = ReadRequest::Changes(request.clone(), hold.clone());
-                    let jobs = iter::once(Job::LocalRead(read, Arc::clone(&auth)));
-                    let deadline = next_deadline();
-                    let batch = Batch::charged(node, iter::once(payer.clone()));
-                    let batch = self.dispatcher.dispatch_to(batch, jobs, deadline, None);
-                    let result = batch.wait_until(deadline).await.pop().flatten();
-                    let bill = batch.take_bills().pop().ok_or(Fault::Timeout { node })?;
-                    let result =
-                        result.ok_or(Fault::Timeout { node })?.and_then(Success::into_response);
-                    record_cost(result.as_ref().map_or(0, answer_bytes), batch.reader_time());
-                    // Sharing takes a copy, which is of no use unless a second watch can be charged too.
-                    let capacity = self.memory().share(MemoryUse::Responses).capacity();
-                    if let Ok(response @ Response::Changes { revision, changes }) = &result
-                        && let Some(reading) = reading
-                        && payer.cost(memory_bytes(response)) <= capacity / 2
-                    {
-                        reading.share(changes, *revision);
-                    }
-                    Break(match (bill.unpaid, result) {
-                        (Some(bytes), _) => Err(bytes),
-                        (None, Ok(Response::Changes { revision, changes }))
-                            if changes.is_empty() =>
-                        {
-                            request.after = revision;
-                            continue;
-                        }
-                        (None, result) => Ok((result?, bill.charge)),
-                    })
+            let in_memory = self.changes_in_memory(&request);
+            let is_caught_up = in_memory.is_some();
+            let (page, reading) = match in_memory {
+                Some((changes, revision)) => (charged(&payer, changes, revision), Duration::ZERO),
+                None => {
+                    let read =
+                        self.read_history(&request, hold.as_ref(), &auth, &payer, next_deadline);
+                    read.await?
                 }
             };
-            let watcher = match found {
-                Continue(watcher) => watcher,
-                Break(Ok((response, charge))) => {
+            let bytes = page.as_ref().map_or(0, |(response, _)| answer_bytes(response));
+            self.record_cost(ctx, bytes, reading, || Some(request.ranges.first()?.start.clone()));
+            match page {
+                Ok((Response::Changes { revision, changes }, _))
+                    if changes.is_empty() && !is_caught_up =>
+                {
+                    request.after = revision;
+                }
+                Ok((response, charge)) => {
                     prepaid.merge(charge);
                     return Ok((response, prepaid));
                 }
-                Break(Err(bytes)) => {
+                Err(bytes) => {
                     drop(std::mem::take(&mut prepaid));
                     // The delay is not the client's fault, so a compaction must not cancel the watch meanwhile.
                     hold = self.renew_hold(ctx, hold.as_ref(), request.after);
                     payer.prepaid = payer.cost(bytes);
-                    let deadline = next_deadline();
-                    let charge = timeout_at(deadline, payer.account.charge(payer.prepaid));
+                    let charge = timeout_at(next_deadline(), payer.account.charge(payer.prepaid));
                     prepaid = Box::pin(charge)
                         .await
                         .map_err(|_elapsed| Overload::ResponseMemory.at(node))?;
-                    continue;
                 }
-            };
-            (payer.prepaid, prepaid) = (0, Charge::default());
-            drop(hold.take());
-            // A change of permissions wakes all watchers for this check.
-            auth.recheck_read(&permission)?;
-            if Instant::now() < wait_until && self.may_wait(client_after) {
-                drop(timeout_at(wait_until, poll_fn(|cx| inbox.poll_filled(cx))).await);
-            }
-            if let Some(revision) = watcher.cancel() {
-                return Ok((Response::Changes { revision, changes: Vec::new() }, prepaid));
-            }
-            for (.., wakeup) in inbox.take() {
-                request.after = request.after.max(wakeup.unchanged_until);
-                hold = Some(wakeup.hold);
             }
         }
     }
+
+    /// Reads a page of the history, or takes the one that another watch has read. Also returns the time of a reader thread.
+    async fn read_history(
+        &self,
+        request: &WatchRequest,
+        hold: Option<&Hold>,
+        auth: &Arc<AuthContext>,
+        payer: &Payer,
+        deadline: impl Fn() -> Instant,
+    ) -> Result<(Charged, Duration), Fault> {
+        let turn = match self.dispatcher.consensus.is_recovered() {
+            true => {
+                Box::pin(self.history_reads.turn(request, hold.is_some_and(Hold::is_held))).await
+            }
+            false => Turn::Read(None),
+        };
+        let reading = match turn {
+            Turn::Shared(page) => {
+                let bytes = page.changes().iter().map(event_bytes).sum();
+                let respond = |charge| {
+                    let (revision, changes) = (page.revision(), page.changes().to_vec());
+                    (Response::Changes { revision, changes }, charge)
+                };
+                return Ok((payer.try_charge(bytes).map(respond).ok_or(bytes), Duration::ZERO));
+            }
+            Turn::Read(reading) => reading,
+        };
+        let (node, deadline) = (self.local.node(), deadline());
+        let read = ReadRequest::Changes(request.clone(), hold.cloned());
+        let jobs = iter::once(Job::LocalRead(read, Arc::clone(auth)));
+        let batch = Batch::charged(node, iter::once(payer.clone()));
+        let batch = self.dispatcher.dispatch_to(batch, jobs, deadline, None);
+        let result = batch.wait_until(deadline).await.pop().flatten();
+        let bill = batch.take_bills().pop().ok_or(Fault::Timeout { node })?;
+        let result = result.ok_or(Fault::Timeout { node })?.and_then(Success::into_response);
+        // Sharing takes a copy, which is of no use unless a second watch can be charged too.
+        let capacity = self.memory().share(MemoryUse::Responses).capacity();
+        if let Ok(response @ Response::Changes { revision, changes }) = &result
+            && let Some(reading) = reading
+            && payer.cost(memory_bytes(response)) <= capacity / 2
+        {
+            reading.share(changes, *revision);
+        }
+        let page = match bill.unpaid {
+            Some(bytes) => Err(bytes),
+            None => Ok((result?, bill.charge)),
+        };
+        Ok((page, batch.reader_time()))
+    }
+}
+
+/// A response with its memory, or else the number of bytes that are not available for it.
+type Charged = Result<(Response, Charge), usize>;
+
+/// Charges for events from the cache, which may evict them before they are sent.
+pub(super) fn charged(payer: &Payer, changes: Vec<Change>, revision: u64) -> Charged {
+    let response = Response::Changes { revision, changes };
+    let bytes = memory_bytes(&response);
+    payer.try_charge(bytes).map(|charge| (response, charge)).ok_or(bytes)
 }

@@ -121,7 +121,7 @@ impl NativeConnection {
     pub(crate) fn watches(&self) -> impl Watches + use<> {
         NativeWatches {
             connection: self.clone(),
-            polls: LongPolls::new(Arc::clone(&self.service), &self.conn),
+            polls: LongPolls::new(Arc::clone(&self.service), (*self.context()).clone()),
         }
     }
 

@@ -251,7 +251,7 @@ impl Caller {
         while !self.view().is_stopping() {
             let ranges = vec![range.clone()];
             let request = WatchRequest { ranges, after, previous: false, wait_ms: POLL_TIMEOUT_MS };
-            match self.service().watch(&self.ctx, request, None).await {
+            match self.service().watch(&self.ctx, request).await {
                 Ok((Response::Changes { revision, changes }, _)) if changes.is_empty() => {
                     after = revision
                 }

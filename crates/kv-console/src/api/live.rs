@@ -29,7 +29,7 @@ pub(super) async fn watch(store: &Store<'_>, query: Query<'_>) -> Result<Value, 
     }
     let request = WatchRequest { ranges, after, previous: false, wait_ms: WAIT_MS };
     let _permit = service.admit_watch(ctx, &request, REQUEST_BYTES, false)?;
-    match service.watch(ctx, request, None).await {
+    match service.watch(ctx, request).await {
         Ok((Response::Changes { revision, changes }, _memory)) if changes.len() <= CHANGES_MAX => {
             let changes = Value::from_iter(changes.iter().map(describe_change));
             Ok(json!({ "revision": revision, "changes": changes }))

@@ -6,7 +6,7 @@
 //! Only the applier calls `Watchers::publish`, which never takes the lock of the wait list, so writes do not wait for
 //! watches. The task `Watchers::run` wakes the requests for everything that was published since its last pass.
 //!
-//! No request misses a change: it is counted before it looks for changes, and the applier reads the count after the
+//! No watch misses a change: it is counted before it looks for changes, and the applier reads the count after the
 //! changes are visible.
 
 use std::{
@@ -20,7 +20,7 @@ use std::{
 use kv_replica::pipeline::{Offer, WaitList, WatchId, Woken, is_compacted};
 use kv_runtime::{invariant, spawn_blocking, thread::preemption_point};
 use kv_state::{HistoryPin, StateReader, jobs::Applied};
-use kv_types::{Change, KeyRange, WatchRequest};
+use kv_types::KeyRange;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
@@ -32,7 +32,7 @@ pub struct Watchers {
     state: StateReader,
     holds: Arc<HistoryHolds>,
     published: Mutex<Published>,
-    /// The number of registered watches, and of requests that wait or are about to.
+    /// The number of registered watches.
     count: AtomicUsize,
     notify: Notify,
     waiting: Mutex<WaitList<Waker>>,
@@ -120,24 +120,6 @@ pub struct Wakeup {
     pub hold: Hold,
 }
 
-/// The result of [`Watchers::poll`].
-#[derive(Debug)]
-pub enum Polled {
-    /// Changes, and the revision up to which they are complete.
-    Ready(Vec<Change>, u64),
-    /// There are no changes yet.
-    Pending(Watcher),
-    /// The changes are not in memory, or would take too long to find there.
-    NotCached,
-}
-
-/// A waiting request. Dropping it removes it from the list.
-#[derive(Debug)]
-pub struct Watcher {
-    watchers: Arc<Watchers>,
-    id: WatchId,
-}
-
 impl Watchers {
     pub(crate) fn new(state: StateReader, holds: Arc<HistoryHolds>) -> Self {
         let Applied { revision, oldest_revision: oldest, .. } = state.applied();
@@ -169,40 +151,11 @@ impl Watchers {
         list
     }
 
-    /// Serves a request from memory, or registers it as waiting. The client has seen everything up to `client_after`.
-    pub fn poll(
-        self: &Arc<Self>,
-        request: &WatchRequest,
-        client_after: u64,
-        inbox: &Arc<WatchInbox>,
-    ) -> Polled {
+    /// Adds a watch, which must look for changes before it [waits](Self::resume). It is also woken when a compaction passes
+    /// `client_after`.
+    pub fn register(&self, ranges: Arc<[KeyRange]>, client_after: Option<u64>) -> WatchId {
         self.count.fetch_add(1, Ordering::SeqCst);
-        let polled = loop {
-            let Some((changes, revision)) = self.state.changes_in_memory(request) else {
-                break Polled::NotCached;
-            };
-            if !changes.is_empty() {
-                break Polled::Ready(changes, revision);
-            }
-            let mut waiting = self.list();
-            if waiting.admits(revision) {
-                let id = waiting.insert(
-                    request.ranges.clone(),
-                    client_after,
-                    revision,
-                    Waker(Arc::clone(inbox), 0),
-                );
-                return Polled::Pending(Watcher { watchers: Arc::clone(self), id });
-            }
-        };
-        self.count.fetch_sub(1, Ordering::SeqCst);
-        polled
-    }
-
-    /// Adds the watch of a stream, which must look for changes before it [waits](Self::resume).
-    pub fn register(&self, ranges: Arc<[KeyRange]>) -> WatchId {
-        self.count.fetch_add(1, Ordering::SeqCst);
-        self.waiting.lock().register(ranges)
+        self.waiting.lock().register(ranges, client_after)
     }
 
     /// Removes a registered watch.
@@ -332,23 +285,5 @@ impl Watchers {
             let pin = pin.get_or_insert_with(|| self.pin());
             inbox.push((key, id), unchanged_until, &self.holds, pin);
         }
-    }
-}
-
-impl Watcher {
-    /// Returns the id with which the request appears in its inbox.
-    pub const fn id(&self) -> WatchId {
-        self.id
-    }
-
-    /// Ends the wait, and returns the revision up to which the ranges are unchanged. Returns `None` if the request has been woken.
-    pub fn cancel(&self) -> Option<u64> {
-        self.watchers.waiting.lock().remove(self.id).map(|it| it.unchanged_until)
-    }
-}
-
-impl Drop for Watcher {
-    fn drop(&mut self) {
-        self.watchers.unregister(self.id);
     }
 }

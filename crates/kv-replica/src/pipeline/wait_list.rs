@@ -1,8 +1,7 @@
 //! The watches that wait for a change, indexed by their ranges.
 //!
 //! A woken watch learns up to which revision its ranges are unchanged. That keeps a compaction from cancelling it, however
-//! long it has waited. A request leaves the list when it is woken. The watch of a stream keeps its place in the index, and only
-//! stops waiting.
+//! long it has waited. It keeps its place in the index, and only stops waiting.
 //!
 //! The list advances in *passes*. A pass fixes its last revision, offers the changes up to there, and ends. Watches come and go
 //! meanwhile, and history yields its changes by key, so a watch that began to wait in the middle would miss some.
@@ -39,7 +38,7 @@ pub struct WaitList<W> {
     free: Vec<u32>,
     waiting: usize,
     index: RangeIndex,
-    /// The requests, by the position of their client.
+    /// The long polls, by the position of their client.
     by_position: BTreeSet<(u64, WatchId)>,
 }
 
@@ -47,7 +46,7 @@ pub struct WaitList<W> {
 struct Entry<W> {
     serial: u32,
     ranges: Arc<[KeyRange]>,
-    /// The position of the client, if this is a request.
+    /// The position of the client, if this is a long poll.
     after: Option<u64>,
     unchanged_until: u64,
     waker: Option<W>,
@@ -118,26 +117,8 @@ impl<W> WaitList<W> {
         self.frontier <= unchanged_until
     }
 
-    /// Adds a request that [`admits`](Self::admits) has accepted. `after` is the position of its client.
-    pub fn insert(
-        &mut self,
-        ranges: Vec<KeyRange>,
-        after: u64,
-        unchanged_until: u64,
-        waker: W,
-    ) -> WatchId {
-        let id = self.add(ranges.into(), Some(after));
-        self.by_position.insert((after, id));
-        self.resume(id, unchanged_until, waker);
-        id
-    }
-
-    /// Adds the watch of a stream, which does not wait yet.
-    pub fn register(&mut self, ranges: Arc<[KeyRange]>) -> WatchId {
-        self.add(ranges, None)
-    }
-
-    fn add(&mut self, ranges: Arc<[KeyRange]>, after: Option<u64>) -> WatchId {
+    /// Adds a watch, which does not wait yet. For a long poll, `after` is the position of its client.
+    pub fn register(&mut self, ranges: Arc<[KeyRange]>, after: Option<u64>) -> WatchId {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             u32::try_from(self.slots.len() - 1).expect("the memory budget bounds the watches")
@@ -147,7 +128,9 @@ impl<W> WaitList<W> {
         let serial = self.last_serial;
         self.slots[slot as usize] =
             Some(Entry { serial, ranges, after, unchanged_until: 0, waker: None });
-        WatchId { slot, serial }
+        let id = WatchId { slot, serial };
+        self.by_position.extend(after.map(|after| (after, id)));
+        id
     }
 
     fn entry(&mut self, id: WatchId) -> Option<&mut Entry<W>> {
@@ -218,7 +201,7 @@ impl<W> WaitList<W> {
         woken
     }
 
-    /// Ends the pass. Wakes the watches that must not advance over it, and the requests whose client is behind the compaction
+    /// Ends the pass. Wakes the watches that must not advance over it, and the long polls whose client is behind the compaction
     /// revision `oldest`.
     pub fn end_pass(&mut self, offer: Offer, oldest: u64) -> Vec<Woken<W>> {
         let mut woken = match offer {
@@ -265,7 +248,8 @@ impl<W> WaitList<W> {
         while let Some(&(after, id)) = self.by_position.first()
             && is_compacted(after, oldest)
         {
-            woken.extend(self.remove(id));
+            self.by_position.pop_first();
+            woken.extend(self.interrupt(id));
         }
     }
 
@@ -273,9 +257,6 @@ impl<W> WaitList<W> {
         let entry = self.entry(id)?;
         let (waker, unchanged_until) =
             (entry.waker.take()?, unchanged_until.max(entry.unchanged_until));
-        if entry.after.is_some() {
-            self.forget(id);
-        }
         self.waiting -= 1;
         Some(Woken { id, waker, unchanged_until })
     }
@@ -306,12 +287,19 @@ mod tests {
         KeyRange { start: Bytes::from_static(start), end: end.map(Bytes::from_static) }
     }
 
+    /// Adds a waiting long poll for the keys from `a` on.
+    fn poll<W>(list: &mut WaitList<W>, after: u64, unchanged_until: u64, waker: W) -> WatchId {
+        let id = list.register([range(b"a", None)].into(), Some(after));
+        list.resume(id, unchanged_until, waker);
+        id
+    }
+
     #[test]
     fn a_request_is_woken_only_for_changes_that_it_has_not_seen() {
         let mut list = WaitList::new(4);
         assert!(!list.admits(3), "revision 4 has been dispatched");
         assert!(list.admits(9), "its client is ahead of this node");
-        let id = list.insert(vec![range(b"a", None)], 9, 9, "ahead");
+        let id = poll(&mut list, 9, 9, "ahead");
         assert!(list.admits(7));
         let mut woken = Vec::new();
         list.wake(&"b".into(), (9, 8), &mut woken);
@@ -324,7 +312,7 @@ mod tests {
     fn a_compaction_wakes_the_requests_behind_it_with_the_current_revision() {
         let mut list = WaitList::new(20);
         for after in [4, 9, 5, u64::MAX] {
-            list.insert(vec![range(b"a", None)], after, after.max(20), after);
+            poll(&mut list, after, after.max(20), after);
         }
         let mut compact = |oldest| {
             let mut woken = Vec::new();
@@ -348,7 +336,8 @@ mod tests {
             vec![range(b"\xff", None), range(b"a", Some(b"a\0"))],
         ];
         let mut list = WaitList::new(0);
-        let ids = Vec::from_iter(ranges.iter().map(|ranges| list.register(ranges[..].into())));
+        let ids =
+            Vec::from_iter(ranges.iter().map(|ranges| list.register(ranges[..].into(), None)));
         for key in [&b"a"[..], b"a\0", b"ab", b"ab\xff", b"ab\xff1", b"b", b"c", b"x", b"\xff\xff"]
         {
             ids.iter().enumerate().for_each(|(at, id)| list.resume(*id, 0, at));
@@ -368,9 +357,9 @@ mod tests {
     #[test]
     fn the_id_of_a_removed_watch_does_not_name_its_successor() {
         let mut list = WaitList::new(0);
-        let [first, _other] = [(); 2].map(|()| list.register([range(b"a", None)].into()));
+        let [first, _other] = [(); 2].map(|()| list.register([range(b"a", None)].into(), None));
         list.remove(first);
-        list.insert(vec![range(b"a", None)], 0, 0, ());
+        poll(&mut list, 0, 0, ());
         assert_eq!((list.remove(first), list.waiting), (None, 1));
     }
 
@@ -382,7 +371,7 @@ mod tests {
             let mut random = SplitMix64::new(seed);
             let mut draw = |bound: u64| usize::try_from(random.next_u64() % bound).unwrap();
             let mut list = WaitList::new(0);
-            let ids = KEYS.map(|key| list.register([KeyRange::prefix(key)].into()));
+            let ids = KEYS.map(|key| list.register([KeyRange::prefix(key)].into(), None));
             let (mut positions, mut is_waiting) = ([0; 3], [false; 3]);
             let (mut history, mut pass) = (Vec::<(Bytes, u64)>::new(), None::<(Vec<_>, u64)>);
             for _ in 0..200 {

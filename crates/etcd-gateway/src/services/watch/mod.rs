@@ -167,7 +167,7 @@ impl Watches {
 
     async fn deliver(&mut self, update: Update) -> Result<(), Disconnected> {
         match update {
-            Update::Changes { watches, changes, revision, memory } => {
+            Update::Changes { watches, changes, revision, memory, .. } => {
                 let recipient = |id| {
                     let member = self.subscription.get_mut(id)?;
                     member.activity = match member.activity {
@@ -359,7 +359,7 @@ impl Watches {
     }
 
     async fn cancel(&mut self, id: i64) -> Result<(), Disconnected> {
-        if !self.subscription.remove(id) && !self.ended.remove(&id) {
+        if self.subscription.remove(id).is_none() && !self.ended.remove(&id) {
             return Ok(());
         }
         let header = self.caller.current_header();

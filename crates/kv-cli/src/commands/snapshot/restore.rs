@@ -197,7 +197,11 @@ impl RestoreJob {
         current: u64,
         margin: Option<u64>,
     ) -> Result<(), Failure> {
-        let created_ms = head.created.parse::<jiff::Timestamp>().and_then(SystemTime::try_from).map_or(0, unix_ms);
+        let created_ms = head
+            .created
+            .parse::<jiff::Timestamp>()
+            .and_then(SystemTime::try_from)
+            .map_or(0, unix_ms);
         let saved = restores.map_or((head.revision, created_ms), |it| it.saved);
         let reached = head.revision.max(saved.0);
         let incarnation = Incarnation {
