@@ -34,8 +34,9 @@ mod store;
 mod sync;
 mod wal;
 
+use lsm_table::coding;
 #[doc(inline)]
-pub use lsm_table::{checksum, coding, error, rng, vfs};
+pub use lsm_table::{checksum, error, rng, vfs};
 
 pub use db::Db;
 #[doc(inline)]

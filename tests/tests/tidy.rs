@@ -53,8 +53,11 @@ const ARROWS: [(&str, &[&str]); 29] = [
             "raft-rpc",
         ],
     ),
-    ("crates/kv-state", &["kv-types", "lsm-store", "raft-core"]),
-    ("crates/kv-replica", &["kv-state", "kv-types", "lsm-store", "raft-core", "raft-log"]),
+    ("crates/kv-state", &["kv-types", "lsm-store", "lsm-table", "raft-core"]),
+    (
+        "crates/kv-replica",
+        &["kv-state", "kv-types", "lsm-store", "lsm-table", "raft-core", "raft-log"],
+    ),
     (
         "crates/kv-config",
         &["kv-net", "kv-replica", "kv-state", "kv-types", "raft-core", "raft-rpc"],

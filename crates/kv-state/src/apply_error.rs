@@ -1,6 +1,7 @@
 //! [`ApplyError`]: fatal errors of the state machine.
 
-use lsm_store::{Error, coding::DecodeError, small_file::SmallFileError};
+use lsm_store::{Error, small_file::SmallFileError};
+use lsm_table::coding::DecodeError;
 use raft_core::{LogIndex, LogPos};
 
 use crate::{command::CommandError, level::UnknownLevel};

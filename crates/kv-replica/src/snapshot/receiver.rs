@@ -11,7 +11,8 @@ use std::collections::VecDeque;
 
 use kv_state::{LiveStore, identity::IdentityFile, level::Level, level_of};
 use kv_types::{DESCRIPTION_TABLE, SnapshotAsk, SnapshotChunk, SnapshotDescription, SnapshotPart};
-use lsm_store::{Error, IncomingSnapshot, Wanted, coding::DecodeError, small_file::SmallFileError};
+use lsm_store::{Error, IncomingSnapshot, Wanted, small_file::SmallFileError};
+use lsm_table::coding::DecodeError;
 use raft_core::{FetchId, LogIndex, NodeId, SnapshotMeta, codec};
 
 use crate::snapshot::{SnapshotJob, SnapshotNews, chunk_digest};

@@ -62,7 +62,7 @@ impl Timeline {
     /// Records a lease that `revision` has created.
     pub(super) fn record_lease(&mut self, revision: u64, lease: u64, ttl_ms: u64) {
         let mut row = Vec::new();
-        lsm_store::coding::put_varint(&mut row, ttl_ms);
+        lsm_table::coding::put_varint(&mut row, ttl_ms);
         self.unwritten.push((timeline::lease_key(revision, lease), Some(row)));
     }
 

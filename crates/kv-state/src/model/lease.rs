@@ -22,7 +22,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lsm_store::coding::{DecodeError, Reader, put_varint};
+use lsm_table::coding::{DecodeError, Reader, put_varint};
 
 use crate::{
     model::row::take_format,

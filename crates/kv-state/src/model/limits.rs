@@ -18,10 +18,8 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use kv_types::{Baseline, Exceeded, LIMIT_SUBJECTS_MAX, Limit, LimitChange, Resource, Subject};
-use lsm_store::{
-    View,
-    coding::{DecodeError, Reader},
-};
+use lsm_store::View;
+use lsm_table::coding::{DecodeError, Reader};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 

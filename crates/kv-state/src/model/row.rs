@@ -11,10 +11,8 @@
 
 use bytes::Bytes;
 use kv_types::KeyValue;
-use lsm_store::{
-    FillCache, IterOptions, LazyValue,
-    coding::{DecodeError, MAX_VARINT_BYTES, Reader, put_varint},
-};
+use lsm_store::{FillCache, IterOptions, LazyValue};
+use lsm_table::coding::{DecodeError, MAX_VARINT_BYTES, Reader, put_varint};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{apply_error::ApplyError, compressed};

@@ -30,7 +30,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use kv_types::{Resource, SessionTag};
-use lsm_store::coding::{DecodeError, Reader, put_varint};
+use lsm_table::coding::{DecodeError, Reader, put_varint};
 
 use crate::{
     model::row::{NEWER, take_format},

@@ -10,10 +10,8 @@
 //! Format 3 is written from level 2 on, format 4 once a command of level 4 has set one of its fields, and format 5 while a backup
 //! holds history.
 
-use lsm_store::{
-    Position,
-    coding::{DecodeError, Reader},
-};
+use lsm_store::Position;
+use lsm_table::coding::{DecodeError, Reader};
 use raft_core::{LogIndex, LogPos, Term};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 

@@ -21,7 +21,7 @@
 
 use std::sync::Arc;
 
-use lsm_store::coding::{DecodeError, Reader, put_length_prefixed, put_varint};
+use lsm_table::coding::{DecodeError, Reader, put_length_prefixed, put_varint};
 
 /// The first byte of the timeline's keys.
 pub(crate) const TIMELINE_PREFIX: u8 = b'h';

@@ -9,10 +9,8 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use kv_types::{KeyRange, Threshold};
-use lsm_store::{
-    FillCache, IterOptions, View,
-    coding::{DecodeError, Reader, put_varint},
-};
+use lsm_store::{FillCache, IterOptions, View};
+use lsm_table::coding::{DecodeError, Reader, put_varint};
 use parking_lot::Mutex;
 
 use crate::{

@@ -38,7 +38,7 @@ use kv_types::{
     revocation::{ROLE_PREFIX, Revocation},
     show_name,
 };
-use lsm_store::coding::{DecodeError, Reader};
+use lsm_table::coding::{DecodeError, Reader};
 use serde::{Deserialize, Serialize};
 
 use self::needs::{covers, furthest};

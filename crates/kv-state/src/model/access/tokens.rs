@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kv_types::TokenId;
-use lsm_store::coding::DecodeError;
+use lsm_table::coding::DecodeError;
 
 use super::{ACCESS_PREFIX, TOKEN, decode, encode};
 use crate::model::partitions::MetaRow;
