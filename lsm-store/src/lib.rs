@@ -34,7 +34,6 @@ mod store;
 mod sync;
 mod wal;
 
-use lsm_table::coding;
 #[doc(inline)]
 pub use lsm_table::{checksum, error, rng, vfs};
 

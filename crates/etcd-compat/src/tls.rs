@@ -163,7 +163,7 @@ fn self_signed(
         to.error(VALIDITY, format!("invalid validity {years}: expected 1 to 1000 years"));
     }
     let urls = to.text(urls);
-    let hosts = urls.split(',').filter(|url| url.starts_with("http")).map(|url| host_of(url));
+    let hosts = urls.split(',').filter(|url| url.starts_with("http")).map(host_of);
     let made = SelfSigned {
         directory: data_dir.join("fixtures").join(port),
         hosts: hosts.collect(),

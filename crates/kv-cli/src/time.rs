@@ -109,7 +109,9 @@ fn local_zone() -> Result<TimeZone, String> {
 
 /// Parses a time. One without an offset needs the `zone`, and one without a date is its latest occurrence.
 fn parse_time(text: &str, now: SystemTime, zone: Result<TimeZone, String>) -> Result<When, String> {
-    let at = |time: Timestamp| time.try_into().map(When::Time).map_err(|_| EXAMPLES.to_owned());
+    let at = |time: Timestamp| {
+        time.try_into().map(When::Time).map_err(|_out_of_range| EXAMPLES.to_owned())
+    };
     // The offset may follow a space, as in the output of `git log` and `psql`.
     if let Ok(time) = text.replacen(' ', "T", 1).replace(' ', "").parse::<Timestamp>() {
         return at(time);

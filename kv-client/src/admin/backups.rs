@@ -18,10 +18,11 @@ impl Client {
     /// # Errors
     /// The request fails, or the user lacks the permission.
     pub async fn backups(&self) -> Result<Backups> {
-        match self.administer(AdminRequest::Backup(BackupRequest::List)).await? {
-            Response::Admin(AdminResponse::Backups(backups)) => Ok(backups.into_inner()),
-            other => Err(mismatch("a list of backups", &other, Effect::None)),
-        }
+        let response = self.administer(AdminRequest::Backup(BackupRequest::List)).await?;
+        let Response::Admin(AdminResponse::Backups(backups)) = response else {
+            return Err(mismatch("a list of backups", &response, Effect::None));
+        };
+        Ok(backups.into_inner())
     }
 
     /// Changes the record of the backups. For [tools](crate::tools).

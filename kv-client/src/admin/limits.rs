@@ -11,10 +11,8 @@ impl Client {
     /// # Errors
     /// The request fails, or the user lacks the permission.
     pub async fn limits(&self) -> Result<Vec<Limit>> {
-        match self.manage(ManageRequest::Limits).await? {
-            ManageResponse::Limits(limits) => Ok(limits),
-            _ => Err(unexpected()),
-        }
+        let response = self.manage(ManageRequest::Limits).await?;
+        if let ManageResponse::Limits(limits) = response { Ok(limits) } else { Err(unexpected()) }
     }
 
     /// Returns a number that changes with the users, passwords, roles and limits, unless the nodes are too old for that.

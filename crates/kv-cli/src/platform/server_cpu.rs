@@ -63,7 +63,7 @@ impl Servers {
 }
 
 fn local_port(address: &str) -> Option<u16> {
-    Some(Address::to_dial(address).ok()?.port()).filter(|_| is_loopback(address))
+    is_loopback(address).then_some(Address::to_dial(address).ok()?.port())
 }
 
 /// Returns the listening sockets on these ports, keyed by their link target in `/proc/PID/fd`.

@@ -118,6 +118,9 @@ impl<W> WaitList<W> {
     }
 
     /// Adds a watch, which does not wait yet. For a long poll, `after` is the position of its client.
+    ///
+    /// # Panics
+    /// Panics beyond 2³² watches.
     pub fn register(&mut self, ranges: Arc<[KeyRange]>, after: Option<u64>) -> WatchId {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);

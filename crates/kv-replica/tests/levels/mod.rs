@@ -267,7 +267,7 @@ fn receive_snapshot(level: Level) {
     });
     cluster.await_leader();
     if level > Level::BASELINE {
-        assert_eq!(raised(cluster.raise(level.get())), level.get());
+        assert_eq!(raised(cluster.raise(level.get())), level.get(), "on request");
     }
     for write in 0..200 {
         let value = format!("{write}-{}", "v".repeat(200));
