@@ -112,7 +112,7 @@ impl LongPolls {
         if let Some((id, error)) = self.rejected.pop_front() {
             return Poll::Ready((id, Err(error)));
         }
-        loop {
+        while !self.is_empty() {
             let Poll::Ready(update) = self.watches.poll_next(cx) else {
                 let watch = ready!(self.poll_deadline(cx));
                 self.watches.interrupt(watch);
@@ -131,6 +131,7 @@ impl LongPolls {
                 return Poll::Ready(response);
             }
         }
+        Poll::Pending
     }
 
     /// Removes the one watch of an update, and keeps its history for the client's next request.

@@ -148,6 +148,7 @@ pub enum Update {
         hold: Option<Hold>,
     },
     /// These watches have been removed: their history is compacted, their permission withdrawn, or their next events too large.
+    /// A long poll also ends with a transient error, and is left for its owner to remove.
     Ended(Vec<i64>, Fault),
     /// The response to [`Subscription::sync`].
     Synced(u64),

@@ -274,8 +274,8 @@ impl Watchers {
         oldest.cloned().unwrap_or_else(|| self.state.pin_history())
     }
 
-    /// Moves the watches that `select` takes from the list to their inboxes. The list stays locked meanwhile, because a request
-    /// that is not in it expects to find its wakeup.
+    /// Moves the watches that `select` takes from the list to their inboxes. The list stays locked meanwhile, so that a watch
+    /// is in its inbox by the time that the list has [advanced](Self::dispatched).
     fn wake<I>(&self, select: impl FnOnce(&mut WaitList<Waker>) -> I)
     where
         I: IntoIterator<Item = Woken<Waker>>,

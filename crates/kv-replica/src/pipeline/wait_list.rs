@@ -1,7 +1,8 @@
 //! The watches that wait for a change, indexed by their ranges.
 //!
 //! A woken watch learns up to which revision its ranges are unchanged. That keeps a compaction from cancelling it, however
-//! long it has waited. It keeps its place in the index, and only stops waiting.
+//! long it has waited. The watch of a stream keeps its place in the index, and only stops waiting. A long poll is in the index
+//! only while it waits, so that the further changes of a bulk write do not find it again.
 //!
 //! The list advances in *passes*. A pass fixes its last revision, offers the changes up to there, and ends. Watches come and go
 //! meanwhile, and history yields its changes by key, so a watch that began to wait in the middle would miss some.
@@ -38,7 +39,7 @@ pub struct WaitList<W> {
     free: Vec<u32>,
     waiting: usize,
     index: RangeIndex,
-    /// The long polls, by the position of their client.
+    /// The waiting long polls, by the position of their client.
     by_position: BTreeSet<(u64, WatchId)>,
 }
 
@@ -126,14 +127,14 @@ impl<W> WaitList<W> {
             self.slots.push(None);
             u32::try_from(self.slots.len() - 1).expect("the memory budget bounds the watches")
         });
-        self.index.insert(slot, &ranges);
+        if after.is_none() {
+            self.index.insert(slot, &ranges);
+        }
         self.last_serial = self.last_serial.wrapping_add(1);
         let serial = self.last_serial;
         self.slots[slot as usize] =
             Some(Entry { serial, ranges, after, unchanged_until: 0, waker: None });
-        let id = WatchId { slot, serial };
-        self.by_position.extend(after.map(|after| (after, id)));
-        id
+        WatchId { slot, serial }
     }
 
     fn entry(&mut self, id: WatchId) -> Option<&mut Entry<W>> {
@@ -152,9 +153,15 @@ impl<W> WaitList<W> {
         );
         let Some(entry) = self.entry(id) else { return };
         entry.unchanged_until = unchanged_until;
-        if entry.waker.replace(waker).is_none() {
-            self.waiting += 1;
+        if entry.waker.replace(waker).is_some() {
+            return;
         }
+        if let Some(after) = entry.after {
+            let ranges = Arc::clone(&entry.ranges);
+            self.index.insert(id.slot, &ranges);
+            self.by_position.insert((after, id));
+        }
+        self.waiting += 1;
     }
 
     /// Ends the wait of a watch, unless it has been woken.
@@ -251,7 +258,6 @@ impl<W> WaitList<W> {
         while let Some(&(after, id)) = self.by_position.first()
             && is_compacted(after, oldest)
         {
-            self.by_position.pop_first();
             woken.extend(self.interrupt(id));
         }
     }
@@ -260,6 +266,11 @@ impl<W> WaitList<W> {
         let entry = self.entry(id)?;
         let (waker, unchanged_until) =
             (entry.waker.take()?, unchanged_until.max(entry.unchanged_until));
+        if let Some(after) = entry.after {
+            let ranges = Arc::clone(&entry.ranges);
+            self.index.remove(id.slot, &ranges);
+            self.by_position.remove(&(after, id));
+        }
         self.waiting -= 1;
         Some(Woken { id, waker, unchanged_until })
     }
@@ -269,10 +280,9 @@ impl<W> WaitList<W> {
         let Some(entry) = slot.and_then(|slot| slot.take_if(|it| it.serial == id.serial)) else {
             return;
         };
-        if let Some(after) = entry.after {
-            self.by_position.remove(&(after, id));
+        if entry.after.is_none() {
+            self.index.remove(id.slot, &entry.ranges);
         }
-        self.index.remove(id.slot, &entry.ranges);
         self.free.push(id.slot);
         if self.free.len() == self.slots.len() {
             (self.slots, self.free) = (Vec::new(), Vec::new());
@@ -309,6 +319,17 @@ mod tests {
         assert_eq!(woken, []);
         list.wake(&"b".into(), (12, 11), &mut woken);
         assert_eq!(woken, [Woken { id, waker: "ahead", unchanged_until: 11 }]);
+    }
+
+    #[test]
+    fn a_woken_poll_leaves_the_index() {
+        let mut list = WaitList::new(0);
+        let id = poll(&mut list, 0, 0, ());
+        assert_eq!(list.offer_stored(&[("a".into(), 1)]).len(), 1);
+        assert!(list.index.is_empty() && list.by_position.is_empty());
+        list.resume(id, 1, ());
+        assert!(list.remove(id).is_some());
+        assert!(list.index.is_empty() && list.slots.is_empty());
     }
 
     #[test]
