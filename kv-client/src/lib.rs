@@ -451,7 +451,7 @@ pub use kv_net::{Connector, Io, TcpConnector};
 pub mod tools {
     pub use crate::{
         admin::{
-            clocks::{VoterClocks, node_summary, own_summary},
+            clocks::{VoterClocks, own_summary},
             cluster::from_statuses,
             health::Contact,
             lost_writes::witnesses,

@@ -14,7 +14,7 @@ use kv_types::{
     AccessBackup, Consistency, Fault, GetRequest, Inspection, NodeDescription, NodeStatus, Outcome,
     Response,
 };
-use raft_core::{NodeId, RoleKind};
+use raft_core::{Micros, NodeId, RoleKind};
 use rustix::process::{Resource, getrlimit};
 use tokio::time::{Instant, sleep};
 
@@ -35,6 +35,8 @@ const LOG_TARGET: &str = "kv_server::server::etcd::snapshot";
 
 /// How long a description waits for the leader to raise the feature level.
 const BASELINE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The uptime until which it does. Later, a low level means that the node lags, or that an upgrade is blocked.
+const STARTUP_TIME: Micros = Micros(10_000_000);
 const BARRIER_PAUSE: Duration = Duration::from_millis(20);
 const INCOMPLETE: &str =
     "a restore or an import is incomplete, so keys may be missing: wait for it, or run it again";
@@ -55,9 +57,7 @@ impl Service {
     /// Returns the description of this node, redacted unless the principal is an operator.
     pub async fn describe(&self, ctx: &RequestContext) -> NodeDescription {
         // Otherwise the client of a new cluster would be advised to finish an upgrade.
-        let is_starting =
-            self.local.may_bootstrap || self.view.applied().index < self.local.log_end;
-        if is_starting && self.view.role().leader.is_some() {
+        if self.local.clock.now() < STARTUP_TIME && self.view.role().leader.is_some() {
             let mut level = self.dispatcher.consensus.level.subscribe();
             let raised = level.wait_for(|level| *level >= Level::BASELINE);
             drop(tokio::time::timeout(BASELINE_TIMEOUT, raised).await);

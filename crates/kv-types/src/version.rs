@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! protocol version   per connection: the highest that both ends support
-//! feature level      per cluster: the commands and formats in use; an operator raises it
+//! feature level      per cluster: the commands and formats in use; a command in the log raises it
 //! ```
 //!
 //! A node never sends a message that the other end's version lacks.

@@ -95,13 +95,13 @@ impl Cluster {
 ///
 /// # Errors
 /// No node responds.
-pub async fn node_summary(cluster: &Cluster, node: u64) -> Result<Option<String>> {
+async fn node_summary(cluster: &Cluster, node: u64) -> Result<Option<String>> {
     let response = cluster.administer(AdminRequest::Inspect { node }).await?;
     let AdminResponse::Inspected(Inspection::Report(report)) = response else { return Ok(None) };
     Ok(Some(report.into_inner().node_json))
 }
 
-/// Like [`node_summary`], but asks the member itself first, since it may be cut off from the others.
+/// Returns the `/node.json` of a member. It asks the member itself first, since it may be cut off from the others.
 pub async fn own_summary(cluster: &Cluster, node: u64) -> Option<String> {
     let (client, request) = (cluster.client(), Request::Admin(AdminRequest::Inspect { node }));
     let (endpoints, deadline) = (client.directory().endpoints(), Instant::now() + STATUS_TIMEOUT);

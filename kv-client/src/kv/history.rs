@@ -111,7 +111,7 @@ impl Client {
                 ErrorKind::Unsupported,
                 Effect::None,
                 "no revision has a time yet",
-                "use a revision; times are recorded from the first write after `kvctl upgrade finish`",
+                "use a revision; times are recorded from the next write on",
             ),
         })
     }

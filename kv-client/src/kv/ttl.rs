@@ -32,7 +32,7 @@ impl Client {
         fence: Option<&Fence>,
     ) -> Result<Response> {
         let (operation, ttls) = self.prepare_write(operation, ttls, fence)?;
-        if ttls.is_empty() || ttls.check().is_ok() {
+        if ttls.check().is_ok() {
             return self.send_write((operation, ttls), fence, None).await;
         }
         Box::pin(self.grant_and_write(operation, &ttls, fence)).await

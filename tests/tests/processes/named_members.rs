@@ -330,7 +330,7 @@ async fn joining_needs_a_fitting_certificate_and_is_audited() {
 #[tokio::test]
 async fn follows_the_procedures_of_etcd() {
     let mut cluster = Cluster::in_mode(programs!(), Mode::Etcd, 5, 3).await;
-    // A majority of the initial members suffices, even for requests that need feature level 4.
+    // A majority of the initial members suffices.
     [N1, N2].into_iter().for_each(|id| cluster.start_with(id, LENIENT));
     cluster.wait_for_log(N1, "ready to serve client requests");
     cluster.wait_for_log(N1, "established TCP streaming connection with remote peer");

@@ -31,7 +31,6 @@ fn list_standby(cluster: &mut Cluster, id: NodeId) {
 
 /// Returns the voter 1 and its standby 2, which hold the key `k`.
 pub(crate) async fn voter_and_standby() -> Cluster {
-    // A takeover needs feature level 5. Two founders reach it only once they are connected, which may be after the put.
     let mut cluster = named(1).await;
     cluster.start(N1);
     cluster.wait_for_success(N1, "put k v");

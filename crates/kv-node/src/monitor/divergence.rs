@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use kv_replica::{ReplicaInput, condemn_store};
 use kv_runtime::spawn_blocking;
-use kv_state::command::{self};
+use kv_state::command;
 use kv_telemetry::jobs;
 use kv_telemetry::{Telemetry, divergence::Verdict};
 use kv_types::AdminRequest;

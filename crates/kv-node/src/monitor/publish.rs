@@ -27,7 +27,10 @@ pub(crate) async fn publish(monitor: Arc<Monitor>, client_port: u16) {
     let attempts = async {
         let mut logged = None;
         while let Err(error) = attempt(&monitor, client_port).await {
-            let is_refused = matches!(error, Fault::ChangeRefused { retry_after_ms: 0, .. });
+            let is_refused = matches!(
+                error,
+                Fault::ChangeRefused { retry_after_ms: 0, .. } | Fault::Unsupported { .. }
+            );
             if is_refused {
                 if logged.replace(error.clone()).as_ref() != Some(&error) {
                     tracing::warn!(target: LOG_TARGET, %error, "cannot publish this node's name and URLs; retrying");

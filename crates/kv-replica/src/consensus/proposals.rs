@@ -69,7 +69,9 @@ impl<W> Consensus<W> {
 
     /// Stamps the queued proposals and passes them to the core in batches.
     pub(super) fn propose_queued(&mut self, now: Micros) {
-        self.log_baseline(now);
+        if !self.log_baseline(now) {
+            return;
+        }
         let internal = self.take_internal_commands(now);
         if internal.is_empty() && self.lingers(now) {
             return;

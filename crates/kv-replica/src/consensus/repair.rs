@@ -88,7 +88,7 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// Returns whether this node leads only to replicate its log. It knows neither the feature level nor the quota.
+    /// Returns whether this node leads only to replicate its log. It does not know the quota.
     pub(super) fn leads_without_state(&self) -> bool {
         self.role.role == RoleKind::Leader && self.raft.is_state_lost()
     }

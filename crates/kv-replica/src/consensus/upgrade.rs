@@ -38,10 +38,11 @@ pub(super) struct Raise<W> {
 impl<W> Consensus<W> {
     /// Logs the steps to [`Level::BASELINE`] as a leader's first commands, so that all others take effect at that level.
     ///
-    /// An earlier leader may have logged them already. A second copy has no effect.
-    pub(super) fn log_baseline(&mut self, now: Micros) {
+    /// An earlier leader may have logged them already. A second copy has no effect. Returns `false` if the core has
+    /// refused them, and other commands must wait.
+    pub(super) fn log_baseline(&mut self, now: Micros) -> bool {
         if self.applied.level >= Level::BASELINE {
-            return;
+            return true;
         }
         // The core may have won an election since the last flush.
         let Status { role, ballot, last, .. } = self.raft.status();
@@ -49,14 +50,14 @@ impl<W> Consensus<W> {
             || self.levels.baseline_logged_in == Some(ballot.term)
             || self.raft.is_state_lost()
         {
-            return;
+            return true;
         }
         let stamp_ms = self.stamp_ms(now);
         let steps = self.applied.level.steps_to(Level::BASELINE).map(command::raise_level);
         self.propose_internal(now, stamp_ms, steps, None);
-        if self.raft.status().last != last {
-            self.levels.baseline_logged_in = Some(ballot.term);
-        }
+        let is_logged = self.raft.status().last != last;
+        self.levels.baseline_logged_in = is_logged.then_some(ballot.term);
+        is_logged
     }
 
     /// Returns the levels to log now, in order, and rejects the requests for a level that some member does not support.

@@ -187,7 +187,7 @@ impl Recorder<'_> {
         Ok(())
     }
 
-    /// Starts to merge segments, if that is due. Release 0.4.0 cannot read packs, so this waits until an upgrade is finished.
+    /// Starts to merge segments, if that is due.
     async fn merge(&mut self) -> Result<(), Stop> {
         if self.tail.number < self.merging.due || !self.upkeep.is_empty() {
             return Ok(());
