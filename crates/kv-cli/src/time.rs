@@ -100,10 +100,11 @@ fn end_of(text: &str, start: SystemTime) -> SystemTime {
 /// Returns this machine's time zone. A `TZ` such as `Europe/Berln` or `PST` is an error, since it would silently mean UTC.
 fn local_zone() -> Result<TimeZone, String> {
     TimeZone::try_system().or_else(|_unknown| match std::env::var("TZ") {
-        Ok(zone) => {
+        Ok(zone) if !["UTC", "Etc/UTC", "GMT"].contains(&zone.trim_prefix(':')) => {
             Err(format!("TZ={zone} is not a known time zone: correct it, or install tzdata"))
         }
-        Err(_) => Ok(TimeZone::UTC),
+        // Containers often have no database of time zones.
+        Ok(_) | Err(_) => Ok(TimeZone::UTC),
     })
 }
 

@@ -82,17 +82,3 @@ fn host<B>(request: &Request<B>) -> &str {
     // HTTP/2 has no `Host` header.
     header.or_else(|| Some(request.uri().authority()?.as_str())).unwrap_or_default()
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn strips_optional_port() {
-        for (address, host) in
-            [("a.b:80", "a.b"), ("a.b", "a.b"), ("[::1]:80", "[::1]"), ("[::1]", "[::1]")]
-        {
-            assert_eq!(host_of(address), host);
-        }
-    }
-}

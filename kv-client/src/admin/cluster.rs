@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::net::backoff;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kv_types::{
     AdminRequest, Inspection, NodeDescription, NodeStatus, OLDEST_VERSION, Request,
@@ -14,6 +13,7 @@ use kv_types::{
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::net::backoff;
 use crate::{
     admin::{
         health::{Contact, rules},

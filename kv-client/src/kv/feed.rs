@@ -6,10 +6,10 @@
 use std::future::pending;
 use std::time::Duration;
 
-use crate::net::backoff;
 use kv_types::{Change, Fault, KeyValue, Response, WatchRequest};
 use tokio::time::sleep;
 
+use crate::net::backoff;
 use crate::{
     error::{Effect, Error, ErrorKind, Result},
     kv::{

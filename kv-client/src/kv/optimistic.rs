@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use crate::net::backoff;
 use tokio::time::sleep;
 
+use crate::net::backoff;
 use crate::{
     client::Client,
     error::{Effect, Error, ErrorKind, Result},

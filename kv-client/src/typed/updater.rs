@@ -10,7 +10,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::net::backoff;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -20,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::encoding::Decoded;
 use super::snapshot::Snapshot;
 use super::{Codec, Typed};
+use crate::net::backoff;
 use crate::{
     client::Client,
     error::{Effect, Error, ErrorKind, Result},

@@ -19,10 +19,12 @@ pub fn duration(text: &str) -> Result<Duration, String> {
             "missing unit in `{text}`: write {number}ms, {number}s, {number}h or {number}d"
         ));
     }
-    let span = SpanParser::new().parse_span(number);
+    let span = SpanParser::new().parse_span(number.to_ascii_lowercase());
     let signed = span.and_then(|span| span.to_duration(date(1970, 1, 1)));
-    // The library reads `1,000ms` as one millisecond.
-    signed.and_then(Duration::try_from).ok().filter(|_| !text.contains(',')).ok_or_else(|| {
+    // The library would read `1,000ms` as a millisecond, a mistyped time of day as hours, and `5M` as minutes.
+    let is_ambiguous = text.contains([',', ':'])
+        || text.split(|it: char| !it.is_alphabetic()).any(|unit| unit == "M");
+    signed.and_then(Duration::try_from).ok().filter(|_| !is_ambiguous).ok_or_else(|| {
         format!(
             "invalid duration `{text}`: expected one such as 500ms, 1.5h or 7d, in ns, us, ms, s, m, h, d or w"
         )
@@ -74,10 +76,11 @@ mod tests {
             ("0.001h", 3_600),
             ("5min", 300_000),
             ("1m 30s", 90_000),
-            (" 1 minute 30 seconds ", 90_000),
+            (" 1 Minute 30 SECONDS ", 90_000),
             ("1.5h", 5_400_000),
             ("1h30m", 5_400_000),
             ("7d", 604_800_000),
+            ("7D", 604_800_000),
             ("2 weeks", 1_209_600_000),
             ("1y", 365 * 86_400_000),
             ("7000\u{b5}s", 7),
@@ -91,7 +94,7 @@ mod tests {
         assert!(duration("300").unwrap_err().ends_with("write 300ms, 300s, 300h or 300d"));
         assert!(duration("0").unwrap_err().starts_with("missing unit"));
         let malformed = ["", " ", "ms", ".s", "-1s", "1s ago", "1.2.3s", "1s!", "1 fortnight"];
-        let ambiguous = ["1m30", "5M", "1H30M", "1,000ms", "1 30m", "1:30"];
+        let ambiguous = ["1m30", "5M", "1H30M", "1,000ms", "1 30m", "1:30", "24:00:00"];
         let too_long = ["999999999999999999h", "18446744073709551615s 1000ms"];
         for text in [&malformed[..], &ambiguous, &too_long].concat() {
             assert!(duration(text).unwrap_err().starts_with("invalid duration"), "{text:?}");

@@ -31,7 +31,6 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use crate::net::backoff;
 use futures::FutureExt as _;
 use futures::stream::{FuturesUnordered, StreamExt};
 use kv_types::TimedRequest;
@@ -43,6 +42,7 @@ use tokio::task::unconstrained;
 use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 
 pub(crate) use self::link::Link;
+use crate::net::backoff;
 use crate::net::{
     batch::{BATCH_REQUESTS_MAX, READ_RESPONSE_BYTES, batch_length, response_bytes},
     call::{Call, Done, perform},

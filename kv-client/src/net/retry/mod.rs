@@ -38,7 +38,6 @@ mod verdict;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::net::backoff;
 use kv_types::{
     AdminRequest, BackupRequest, Fault, ManageRequest, ManageResponse, OLDEST_VERSION, Request,
     Resource, Response, WriteOperation, WriteRequest, ttl::Ttls,
@@ -50,6 +49,7 @@ use tracing::{Instrument as _, Span};
 use self::attempt::Attempt;
 use self::request::Retried;
 use self::verdict::Failure;
+use crate::net::backoff;
 use crate::{
     error::{Effect, Error, ErrorKind, Result},
     net::{
