@@ -16,7 +16,7 @@ use crate::terminal::terminal;
 async fn check(padding: usize, cases: Vec<(txn::Operation, Option<&str>, i32)>) {
     let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
     let cluster = TestCluster::start(1).await.unwrap();
-    let (kv, file) = (cluster.client(), tempfile::NamedTempFile::new().unwrap());
+    let (kv, file) = (cluster.client(), tempfile::NamedTempFile::with_suffix(".env").unwrap());
     let padding: String = (0..padding).map(|n| format!("k{n}=1\n")).collect();
     fs::write(&file, format!("same=1\nchanged=2\nnew=2\n{padding}")).unwrap();
     for (meanwhile, option, code) in cases {

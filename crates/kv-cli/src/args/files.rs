@@ -164,7 +164,7 @@ pub(crate) struct CsvOptions {
     /// The file has no header: each row is a key and a value.
     #[arg(long, conflicts_with_all = ["key_column", "value_column"])]
     pub(crate) no_header: bool,
-    /// Character between cells, or 'tab' [default: by its name, or JSON].
+    /// Character between cells, or 'tab' [default: detected].
     #[arg(long, value_name = "CHAR", value_parser = delimiter)]
     pub(crate) delimiter: Option<u8>,
 }

@@ -19,13 +19,6 @@ pub(super) fn format(
     path: &Path,
     options: &Reading,
 ) -> Result<FileFormat, Stop> {
-    // With several files, the option is for those whose names say nothing.
-    let (named, is_json) = (named_format(path), extension(path).contains("json"));
-    if let Some(format) = options.format
-        && !(options.is_layer && (named.is_some() || is_json))
-    {
-        return Ok(format);
-    }
     if options.csv.is_given() {
         return Ok(FileFormat::Csv);
     }
@@ -48,7 +41,7 @@ pub(super) fn format(
         let hint = "remove the lines with ```";
         return Err(Stop::file("the file starts with a Markdown code fence", hint));
     }
-    if let Some(format) = named {
+    if let Some(format) = named_format(path) {
         return Ok(format);
     }
     let head = input.head()?.trim_ascii_start();
@@ -67,7 +60,7 @@ pub(super) fn format(
         Ok(FileFormat::Jsonl)
     } else if json.starts_with(b"{") {
         Ok(FileFormat::Json)
-    } else if is_json {
+    } else if extension(path).contains("json") {
         Ok(FileFormat::Jsonl)
     } else if extension(path) == "ini" {
         let hint = format!(
@@ -76,13 +69,18 @@ pub(super) fn format(
         );
         Err(Stop::file(".ini files are not supported", hint))
     } else {
-        let hint = "pass --format with yaml, env, toml, properties or csv";
+        let hint = "pass --format with yaml, env, toml, properties, csv or jsonl";
         Err(Stop::file("this is not JSON, and no file name tells its format", hint))
     }
 }
 
+/// Returns whether a file's format can be detected, whatever it is.
+pub(crate) fn has_telling_name(path: &Path) -> bool {
+    named_format(path).is_some() || extension(path).contains("json")
+}
+
 /// Returns the format that a file's name suggests. JSON is recognized by its content alone.
-fn named_format(path: &Path) -> Option<FileFormat> {
+pub(super) fn named_format(path: &Path) -> Option<FileFormat> {
     match extension(path).as_str() {
         "csv" | "tsv" | "md" => Some(FileFormat::Csv),
         "yaml" | "yml" => Some(FileFormat::Yaml),

@@ -3,10 +3,11 @@
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::Path;
 
+use clap::ValueEnum as _;
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 use kv_formats::jsonl::lines::is_standard;
 
-use super::sink::Stop;
+use super::{detect::named_format, sink::Stop};
 
 /// The number of bytes that are inspected to detect the format.
 pub(super) const HEAD_BYTES: u64 = 64 << 10;
@@ -37,7 +38,11 @@ impl Input {
         let mut magic = Vec::new();
         reader.by_ref().take(MAGIC_BYTES).read_to_end(&mut magic)?;
         if let Some((_, what, unpack)) = COMPRESSED.iter().find(|it| magic.starts_with(it.0)) {
-            let hint = format!("decompress it: {unpack} {} | kvctl import -", shell_name(path));
+            let inner =
+                named_format(&path.with_extension("")).and_then(|it| it.to_possible_value());
+            let option = inner.map(|it| format!(" --format {}", it.get_name())).unwrap_or_default();
+            let hint =
+                format!("decompress it: {unpack} {} | kvctl import -{option}", shell_name(path));
             return Err(Stop::file(format!("compressed with {what}, not zstd"), hint));
         }
         if let Some((_, what)) = UNSUPPORTED.iter().find(|it| magic.starts_with(it.0)) {

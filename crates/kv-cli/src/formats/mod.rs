@@ -31,6 +31,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Parser;
 
+pub(crate) use self::detect::has_telling_name;
 use self::input::Input;
 pub(crate) use self::json::{LOST_ACCESS, LOST_AFTER};
 pub(crate) use self::layout::{LAYOUT_FIX, layout};
@@ -67,7 +68,10 @@ pub(crate) fn read(
     emit: &mut dyn FnMut(Item) -> Result<(), Stop>,
 ) -> Result<(), Stop> {
     let mut input = Input::new(reader, path)?;
-    let format = detect::format(&mut input, path, options)?;
+    let format = match options.format {
+        Some(format) => format,
+        None => detect::format(&mut input, path, options)?,
+    };
     census::refuse_repeats(options, emit, |emit| {
         parse(input, format, options, &mut Sink::new(emit, options))
     })

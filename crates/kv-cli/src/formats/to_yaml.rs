@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::output::sanitize;
 
-/// Identifies the format in a pipe, even if a value resembles CSV.
+/// Identifies the format in a pipe.
 pub(super) const FIRST_LINE: &str = "--- # kvctl export";
 
 /// Below this depth, names keep their slashes.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 
+use crate::formats::has_telling_name;
 use bytes::Bytes;
 use kv_client::KEY_BYTES_MAX;
 use kv_formats::jsonl::lines::{self, Lines};
@@ -163,10 +164,11 @@ fn read(path: &Path, args: &Apply, [entries, collections]: &mut [Size; 2]) -> Re
         |place, reason, hint: &str| Stop::Unreadable { place, reason, hint: hint.to_owned() };
     let prefix = &args.prefix;
     let full = |key: &Bytes| full_key(prefix, args.keys, key);
-    let (mut file, options) = (
-        Wanted::default(),
-        Reading { is_strict: true, is_layer: args.files.len() > 1, ..args.reading.clone() },
-    );
+    // If some of the files need the option, it is not meant for the others.
+    let is_for_others = has_telling_name(path) && !args.files.iter().all(|it| has_telling_name(it));
+    let (format, is_layer) = (args.reading.format.filter(|_| !is_for_others), args.files.len() > 1);
+    let options = Reading { format, is_strict: true, is_layer, ..args.reading.clone() };
+    let mut file = Wanted::default();
     let reader = Lines::open(path).map_err(Stop::Io)?.into_reader();
     formats::read(reader, path, &options, &mut |item| {
         match item {

@@ -255,6 +255,7 @@ fn truncated_json_is_an_error() {
 #[test]
 fn unsupported_files_are_named() {
     check("a&b", b"\x1f\x8b\x08\0", &[], &["gzip…zcat 'a&b' | kvctl import -"]);
+    check("a.csv.gz", b"\x1f\x8b\x08\0", &[], &["kvctl import - --format csv"]);
     check("-", b"PK\x03\x04", &[], &["spreadsheet"]);
     check("-", r#"{"format":"kv-snapshot","version":1}"#, &[], &["kvctl snapshot restore FILE"]);
     check("a.ini", "A=1,2\n", &[], &[".ini files are not supported"]);
