@@ -35,12 +35,13 @@ impl Node {
         operations: OperationsConfig,
         interface: Interface,
         disk: Disk,
+        is_next_release: bool,
     ) -> Self {
         let (started, start) = oneshot::channel();
         let (own_process, network) = (process.clone(), Arc::new(interface.clone()));
         let main = process.spawn_thread("main", move || {
             let backlogs = [config.listen_client, config.listen_peer].map(|it| network.listen(it));
-            let host = Host { connector: network.clone(), vfs: Arc::new(disk), ..Host::default() };
+            let host = Host { connector: network.clone(), vfs: Arc::new(disk), is_next_release };
             let server = simulation::start(&config, &operations, backlogs, host);
             let server = server
                 .unwrap_or_else(|error| panic!("node {} does not start: {error}", config.node_id));

@@ -84,6 +84,7 @@ struct Machine {
     /// The cluster id of a node that is not a founder.
     join: Option<u128>,
     priority: u8,
+    is_next_release: bool,
 }
 
 impl Cluster {
@@ -100,8 +101,14 @@ impl Cluster {
             exits,
             files: LazyCell::new(Files::new),
         };
-        for id in 1..=cluster.setup.founders {
-            cluster.add(id, None).await;
+        let founders = (1..=cluster.setup.founders).map(|id| cluster.add(id, None));
+        if cluster.setup.is_named {
+            // None starts before it has found the others.
+            join_all(founders).await;
+        } else {
+            for founder in founders {
+                founder.await;
+            }
         }
         cluster
     }
@@ -122,13 +129,13 @@ impl Cluster {
     }
 
     async fn add(&self, id: u64, join: Option<u128>) {
-        self.machines
-            .borrow_mut()
-            .insert(id, Machine { host: id, disk: Disk::new(), join, priority: 0 });
+        let is_next_release = self.setup.is_mixed && id > 1;
+        let machine = Machine { host: id, disk: Disk::new(), join, priority: 0, is_next_release };
+        self.machines.borrow_mut().insert(id, machine);
         self.restart(id).await;
     }
 
-    /// Starts a node that has been added to the membership.
+    /// Starts a node that has been added to the membership, or that has a name and adds itself.
     pub async fn join(&self, id: u64) {
         let cluster = self.parts(self.ids()[0]).local.hello.cluster;
         self.add(id, cluster.map(|it| it.0)).await;
@@ -173,7 +180,8 @@ impl Cluster {
         timeout(TIMEOUT, self.launch(id, machine).await.exit).await.expect("the copy exits")
     }
 
-    async fn launch(&self, id: u64, Machine { host, disk, join, priority }: Machine) -> Node {
+    async fn launch(&self, id: u64, machine: Machine) -> Node {
+        let Machine { host, disk, join, priority, is_next_release } = machine;
         let node_id = |id| NodeId::new(id).expect("ids start at 1");
         let founders = (1..=self.setup.founders).filter(|_| join.is_none()).map(|id| {
             let (peer_addr, client_addr) = (peer_addr(id).to_string(), client_addr(id).to_string());
@@ -192,13 +200,27 @@ impl Cluster {
         (self.setup.configure)(&mut config);
         let mut operations = self.setup.operations.borrow().clone();
         operations.priority = priority;
+        if self.setup.is_named {
+            let entry = |id: u64| (id.to_string(), vec![format!("http://{}", peer_addr(id))]);
+            operations.members.name = id.to_string();
+            operations.members.peers = (1..=self.setup.founders).chain([id]).map(entry).collect();
+        }
         operations.audit_file = self.setup.is_audited.then(|| self.files.audit_log(id));
         if let Some(tls) = &mut operations.tls {
             self.files.certify(config.node_id, tls);
         }
         let process = Process::create();
         self.setup.log.follow(id, process.clone());
-        let node = Node::start(process, config, operations, self.network.attach(host), disk).await;
+        let node = Node::start(
+            process,
+            config,
+            operations,
+            self.network.attach(host),
+            disk,
+            is_next_release,
+        )
+        .await;
+        assert_eq!(node.parts.local.node(), id, "the node has discovered another id");
         self.exits.borrow_mut().push(node.exit.clone());
         node
     }
@@ -220,6 +242,17 @@ impl Cluster {
     /// Gives a node that has stopped an empty disk.
     pub fn wipe(&self, id: u64) {
         self.machines.borrow_mut().entry(id).and_modify(|it| it.disk = Disk::new());
+    }
+
+    /// Gives a node that has stopped the disk from an [image](Disk::image).
+    pub fn restore(&self, id: u64, image: Disk) {
+        self.machines.borrow_mut().entry(id).and_modify(|it| it.disk = image);
+    }
+
+    /// Lets a node pose as the next release from its next start on. Returns whether it already did.
+    pub fn upgrade(&self, id: u64) -> bool {
+        let mut machines = self.machines.borrow_mut();
+        std::mem::replace(&mut machines.get_mut(&id).expect("it exists").is_next_release, true)
     }
 
     /// Kills all nodes at once, and starts them again.

@@ -27,6 +27,8 @@ pub struct Setup {
     pub(super) configure: Box<dyn Fn(&mut ServerConfig)>,
     pub(super) operations: RefCell<OperationsConfig>,
     pub(super) is_audited: bool,
+    pub(super) is_named: bool,
+    pub(super) is_mixed: bool,
     pub(super) log: Log,
 }
 
@@ -44,6 +46,8 @@ impl Setup {
             configure: Box::new(|_| {}),
             operations: operations.into(),
             is_audited: false,
+            is_named: false,
+            is_mixed: false,
             log: Log::default(),
         }
     }
@@ -77,6 +81,18 @@ impl Setup {
     #[must_use]
     pub fn with_audit_log(self) -> Self {
         Self { is_audited: true, ..self }
+    }
+
+    /// Gives the nodes names instead of ids, so that they discover their ids and their cluster.
+    #[must_use]
+    pub fn with_names(self) -> Self {
+        Self { is_named: true, ..self }
+    }
+
+    /// Lets all nodes except the first pose as the next release, as in the middle of an upgrade.
+    #[must_use]
+    pub fn with_mixed_releases(self) -> Self {
+        Self { is_mixed: true, ..self }
     }
 
     /// Runs `test` once every node follows a leader and has reached its feature level.

@@ -8,7 +8,8 @@ use lsm_store::vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, OpSet};
 use tokio::time::{Instant, advance, sleep};
 
 use super::{
-    plan::Disturbance,
+    changes,
+    plan::{Changes, Disturbance},
     sites,
     world::{Phase, Restart, World, random, up_to},
 };
@@ -34,6 +35,9 @@ pub(super) async fn inflict(world: &World<'_>) {
             repeat(end, async || sites::switch(world).await).await
         }
         Disturbance::Maintenance => repeat(end, async || maintain(world).await).await,
+        Disturbance::Faults if world.plan.changes == Some(Changes::Images) => {
+            repeat(end, async || changes::restore_image(world).await).await
+        }
         Disturbance::Faults => {
             let switches =
                 world.plan.has_sites.then(|| repeat(end, async || sites::switch(world).await));
@@ -93,16 +97,16 @@ async fn stop(world: &World<'_>, id: u64) {
     }
 }
 
-/// Restarts a node that has stopped for a repair, as `kv-server run` does. No node may stop for another reason.
+/// Restarts a node that has stopped for a repair, as `kv-server run` does. No founder may stop for another reason.
 pub(super) async fn revive(world: &World<'_>) {
-    for id in world.cluster.ids() {
+    for id in world.cluster.ids().into_iter().filter(|id| *id <= world.plan.nodes) {
         if world.cluster.parts(id).local.lifecycle.failure().is_some() {
             restart(world, id, Duration::ZERO).await;
         }
     }
 }
 
-async fn restart(world: &World<'_>, id: u64, longest: Duration) {
+pub(super) async fn restart(world: &World<'_>, id: u64, longest: Duration) {
     announce(world, "restarts", id);
     world.restarts.borrow_mut().push(Restart { node: id, began: Instant::now(), ended: None });
     stop(world, id).await;
@@ -119,7 +123,7 @@ async fn pause(world: &World<'_>, id: u64, threads: Option<&'static str>, longes
 }
 
 /// Picks a node, with a preference for the leader.
-fn victim(world: &World<'_>) -> u64 {
+pub(super) fn victim(world: &World<'_>) -> u64 {
     let leader =
         world.cluster.ids().into_iter().find(|id| world.cluster.parts(*id).consensus.is_leader());
     leader.filter(|_| random().chance(400)).unwrap_or_else(|| random().between(1, world.plan.nodes))
@@ -127,6 +131,11 @@ fn victim(world: &World<'_>) -> u64 {
 
 async fn strike_node(world: &World<'_>) {
     revive(world).await;
+    match world.plan.changes.filter(|_| random().chance(500)) {
+        Some(Changes::Members) => return changes::add_and_remove(world).await,
+        Some(Changes::Releases) => return changes::upgrade(world).await,
+        Some(Changes::Images) | None => {}
+    }
     let (cluster, id) = (world.cluster, victim(world));
     match random().below(13) {
         0 | 1 => crash(world, &[id]).await,

@@ -14,6 +14,7 @@
 //! | a tenant that floods, scans, leaks connections or stops reading disturbs no other | `tenant` |
 //! | a call that is dropped or not polled holds up no other, and an awaited watch has started | `careless` |
 //! | a switch happens completely or not at all, and like a preferred leader fails no request | `sites` |
+//! | members come and go, an upgrade finishes only with all nodes, and an image catches up | `changes` |
 //! | after a takeover, every acknowledged write is present or listed as lost, and all nodes end up in one cluster | `takeover` |
 //! | once the old site is fenced and a TTL has passed, no lock has two holders, and none is blocked | `holders` |
 //! | an unused token expires | `tokens` |
@@ -22,6 +23,7 @@
 
 mod accounts;
 mod careless;
+mod changes;
 mod counter;
 mod etcd;
 mod faults;
@@ -85,6 +87,9 @@ pub fn run(seed: u64) -> Report {
 async fn explore(cluster: &Cluster, plan: Plan) -> Report {
     let tasks = cluster.ids().into_iter().map(|id| cluster.process(id).tasks()).max();
     let world = &World::prepare(cluster, plan).await;
+    if plan.is_named {
+        world.count("clusters with names");
+    }
     if plan.has_sites {
         sites::prepare(world).await;
     }

@@ -18,6 +18,17 @@ pub(super) enum Disturbance {
     Faults,
 }
 
+/// The changes to the nodes themselves that are among the faults.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Changes {
+    /// Further nodes join, and are removed again.
+    Members,
+    /// The cluster starts with mixed releases, and its upgrade is finished.
+    Releases,
+    /// A follower is restored from images. They are the only faults, since with others they may lose writes.
+    Images,
+}
+
 /// The parameters of one run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
@@ -26,7 +37,10 @@ pub struct Plan {
     pub(super) has_sites: bool,
     /// Whether the run ends with the loss of a majority.
     pub(super) has_takeover: bool,
+    /// Whether the nodes have names, and discover their ids.
+    pub(super) is_named: bool,
     pub(super) disturbance: Disturbance,
+    pub(super) changes: Option<Changes>,
     pub(super) links: Links,
     pub(super) sync_time: Duration,
     pub(super) has_starved_threads: bool,
@@ -93,7 +107,9 @@ impl Plan {
             nodes,
             has_sites: false,
             has_takeover: false,
+            is_named: false,
             disturbance,
+            changes: None,
             links: Links {
                 latency: ms(*random.pick(&[0, 1, 1, 10])),
                 bytes_per_second: is_saturated.then_some(1_000_000),
@@ -134,14 +150,20 @@ impl Plan {
         };
         // Over full links, a standby never catches up.
         if disturbance == Disturbance::None || is_saturated {
-            return plan;
+            return Self { is_named: random.chance(200), ..plan };
         }
         let has_sites = random.chance(300);
         let nodes = if has_sites { *random.pick(&[4, 6]) } else { nodes };
+        let has_takeover = has_sites || nodes > 1 && random.chance(200);
+        let changes =
+            *random.pick(&[Changes::Members, Changes::Members, Changes::Releases, Changes::Images]);
+        let may_change = disturbance == Disturbance::Faults && nodes > 1 && !has_takeover;
         Self {
             has_sites,
             nodes,
-            has_takeover: has_sites || nodes > 1 && random.chance(200),
+            has_takeover,
+            is_named: !has_takeover && random.chance(300),
+            changes: (may_change && random.chance(750)).then_some(changes),
             ..plan
         }
     }
@@ -153,7 +175,14 @@ impl Plan {
 
     pub(super) fn setup(&self) -> Setup {
         let Self { settings, has_tenant, .. } = *self;
-        let setup = Setup::nodes(self.nodes).operate(|operations| {
+        let mut setup = Setup::nodes(self.nodes);
+        if self.is_named {
+            setup = setup.with_names();
+        }
+        if self.changes == Some(Changes::Releases) {
+            setup = setup.with_mixed_releases();
+        }
+        let setup = setup.operate(|operations| {
             operations.client_memory_bytes = settings.client_memory_bytes;
             operations.etcd_progress = Duration::from_millis(500);
         });
