@@ -254,7 +254,7 @@ fn observer_receives_every_proclaimed_value() {
 
 /// etcd clients do not retry transactions, and may connect before all members of a new cluster are up.
 #[test]
-fn transaction_waits_for_the_last_initial_member() {
+fn transaction_needs_only_a_majority_of_the_initial_members() {
     Setup::nodes(3).run_from_start(async |cluster| {
         cluster.kill(3);
         cluster.leader().await;
@@ -262,9 +262,7 @@ fn transaction_waits_for_the_last_initial_member() {
         let put = PutRequest { key: "key".into(), ..PutRequest::default() };
         let success = vec![RequestOp { request: Some(Operation::Put(put)) }];
         let write = TxnRequest { success, ..TxnRequest::default() };
-        let mut call = Box::pin(client.ask::<TxnResponse>("etcdserverpb.KV/Txn", &write));
-        timeout(Duration::from_secs(1), &mut call).await.unwrap_err();
-        cluster.restart(3).await;
-        assert_eq!(call.await.unwrap().header.unwrap().revision, 2, "it is the first write");
+        let response = client.ask::<TxnResponse>("etcdserverpb.KV/Txn", &write).await;
+        assert_eq!(response.unwrap().header.unwrap().revision, 2, "it is the first write");
     });
 }

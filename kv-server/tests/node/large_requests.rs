@@ -47,6 +47,10 @@ fn oversized_requests_have_no_effect() {
     Setup::nodes(3).run(async |cluster| {
         let kv = cluster.client();
         fill(&kv, 17).await;
+        for batch in 0..260 {
+            let puts = (0..100).map(|at| transaction::put(format!("k/{batch}/{at}"), ""));
+            assert!(kv.txn().then(puts).commit().await.unwrap().succeeded);
+        }
         let (etcd, revision) = (follower(cluster).await, kv.revision().await.unwrap());
 
         let drain = DeleteRangeRequest { key: "k/".into(), range_end: "k0".into(), prev_kv: true };

@@ -88,7 +88,7 @@ mod tests {
             ("0=a:1/a:2", "1 or more"),
             ("x=a:1/a:2", "1 or more"),
             ("1=a/a:2", "HOST:PORT"),
-            ("1=a:0/a:2", "port from 1"),
+            ("1=a:0/a:2", "between 1 and"),
             ("1=:1/a:2", "the host is missing"),
             ("1=::1:4331/a:2", "in brackets"),
             ("1=a:1/a:1", "occurs twice"),

@@ -308,7 +308,7 @@ mod tests {
             ("h:4334", "h:3334", "h:4334 is an address of node 4"),
             ("h:3331", "h:1", "h:3331 is an address of node 1"),
             ("h:1", "h:1", "clients and peers need different addresses, but both are h:1"),
-            ("h", "h:1", "invalid address `h`: expected HOST:PORT"),
+            ("h", "h:1", "invalid address `h`: expected HOST:PORT, but the port is missing"),
         ] {
             assert_eq!(plan(&membership(), &[add(peer, client)]).unwrap_err(), expected);
         }

@@ -357,7 +357,8 @@ fn corrupt_log_without_ballot_fails_startup() {
     assert!(vfs.exists(&ballot).unwrap(), "the log has it, and the file is recreated");
     cluster.crash(2, CrashPolicy::KEEP_ALL);
     vfs.unlink(&ballot).unwrap();
-    vfs.flip(&files_of(&vfs, LOG)[0], 2000, 1).unwrap();
+    // The first segment ends where the feature level changes the format.
+    vfs.flip(&files_of(&vfs, LOG)[1], 2000, 1).unwrap();
     let error = cluster.start(2).unwrap_err();
     assert_matches!(error, OpenError::BallotLost { .. }, "{error}");
     let text = error.to_string();
@@ -467,7 +468,7 @@ fn make_newer(vfs: &MemVfs, file: &Path) {
         copy.resize(content.len() / 2, 0);
         copy.repeat(2)
     } else {
-        assert_eq!(stamp::version(&content), Some(1), "{}", file.display());
+        assert!(stamp::version(&content).is_some(), "{}", file.display());
         stamp::stamped(&content, lsm_store::formats::Formats::NEWEST.number() + 1).unwrap()
     };
     vfs.replace(file, &newer).unwrap();

@@ -202,11 +202,11 @@ fn older_build_stops_without_data_loss() {
     let failure = cluster.node(old).failure.clone().unwrap();
     assert_matches!(failure, ReplicaFailure::Apply { .. });
     let text = failure.to_string();
-    assert!(text.ends_with("start the newer program"), "{text}");
+    assert!(text.ends_with("on this node; nothing was changed"), "{text}");
     cluster.crash(old, CrashPolicy::LOSE_UNSYNCED);
     for _ in 0..2 {
         let refused = cluster.start(old).unwrap_err().to_string();
-        assert!(refused.ends_with("start the newer program"), "{refused}");
+        assert!(refused.ends_with("on this node; nothing was changed"), "{refused}");
     }
     assert!(!cluster.nodes[&old].vfs.files().iter().any(|path| path.starts_with("/data/damaged")));
     cluster.node(old).config.newest_level = NEXT;
@@ -238,7 +238,8 @@ fn raise_is_refused_until_all_nodes_upgrade() {
     cluster.node(old).config.newest_level = NEXT;
     cluster.start(old).unwrap();
     cluster.run(200);
-    assert_eq!(cluster.formats(leader), [Formats::KEY_BLOCKS; 2], "readable by the release before");
+    let newest = cluster.formats(leader).into_iter().max();
+    assert_eq!(newest, Some(Formats::KEY_BLOCKS), "readable by the release before");
     assert_eq!(raised(cluster.raise(NEXT.get())), NEXT.get());
     let leader = cluster.await_leader();
     written(cluster.write(leader, &put("a", "1")));

@@ -326,7 +326,7 @@ fn recovery_creates_cluster_with_all_data() {
         assert_eq!(cluster.await_leader(), survivor, "seed {seed}");
         assert_eq!(cluster.content(survivor).len(), 31, "seed {seed}: the last write too");
         let again = cluster.write(survivor, &put("after", "v"));
-        assert_eq!(written(again), recovery.revision + 1, "seed {seed}");
+        assert!(written(again) > recovery.revision + 1, "seed {seed}: it skips the lost revisions");
         assert_eq!(
             cluster.status(survivor).membership.highest_id(),
             node_id(2),

@@ -46,6 +46,8 @@ fn crash_leaves_the_old_node_or_the_new_one() {
 #[test]
 fn write_after_a_new_incarnation_stays_out_of_the_term_that_it_ends() {
     let mut cluster = Cluster::new(1, 1);
+    cluster.await_leader();
+    cluster.run(10);
     let incarnation = Incarnation {
         id: IncarnationId(7),
         origin: IncarnationOrigin::Import,

@@ -158,12 +158,14 @@ impl Plan {
         let changes =
             *random.pick(&[Changes::Members, Changes::Members, Changes::Releases, Changes::Images]);
         let may_change = disturbance == Disturbance::Faults && nodes > 1 && !has_takeover;
+        let changes = (may_change && random.chance(750)).then_some(changes);
         Self {
             has_sites,
             nodes,
             has_takeover,
-            is_named: !has_takeover && random.chance(300),
-            changes: (may_change && random.chance(750)).then_some(changes),
+            // Discovery reads the directory as this release would.
+            is_named: !has_takeover && changes != Some(Changes::Releases) && random.chance(300),
+            changes,
             ..plan
         }
     }
