@@ -1,4 +1,4 @@
-//! What a cluster knows about its backups, and about the restore that it stems from.
+//! The metadata of a cluster's backups, and of its incarnation.
 
 use std::{fmt, ops::Range, str::FromStr, time::Duration};
 

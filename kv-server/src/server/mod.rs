@@ -60,7 +60,7 @@ pub struct Server {
     peer_addr: SocketAddr,
 }
 
-/// What a node runs on. The default is TCP and the real file system.
+/// The network and the file system of a node. The default is TCP and the real file system.
 #[derive(Clone, Debug)]
 pub struct Host {
     /// The transport to its peers.
