@@ -28,7 +28,7 @@ const BYTES_MAX: usize = 64 << 20;
 pub struct HeldWrites<W> {
     /// Returns whether a write is dropped instead of queued, because its caller has gone.
     is_abandoned: fn(&W) -> bool,
-    batches: VecDeque<Batch<W>>,
+    batches: Vec<Batch<W>>,
     bytes: usize,
     /// The last time that the batches were checked for their deadlines.
     checked_at: Micros,
@@ -56,13 +56,14 @@ impl<W> Batch<W> {
         match wait {
             Wait::Space => now < self.until,
             Wait::Successor => now < self.deadline,
-            // A write that commits too late takes the bandwidth from one that could succeed.
-            Wait::Links => {
-                let bytes = self.proposals.front().map_or(0, |it| it.command.len());
-                let needed = consensus.core().congested_commit_time(bytes).unwrap_or_default();
-                now.after(needed + needed / 4) < self.deadline
-            }
+            Wait::Links => self.can_commit_in_time(now, consensus),
         }
+    }
+
+    fn can_commit_in_time(&self, now: Micros, consensus: &Consensus<W>) -> bool {
+        let bytes = self.proposals.front().map_or(0, |it| it.command.len());
+        let needed = consensus.core().congested_commit_time(bytes).unwrap_or_default();
+        now.after(needed + needed / 4) < self.deadline
     }
 
     fn bytes(&self) -> usize {
@@ -80,7 +81,7 @@ impl<W> HeldWrites<W> {
     /// Creates an empty queue that drops the writes whose waiter `is_abandoned`.
     #[must_use]
     pub const fn new(is_abandoned: fn(&W) -> bool) -> Self {
-        Self { is_abandoned, batches: VecDeque::new(), bytes: 0, checked_at: Micros(0) }
+        Self { is_abandoned, batches: Vec::new(), bytes: 0, checked_at: Micros(0) }
     }
 
     /// Queues a batch of writes in consensus, or holds them from the first one that has to wait.
@@ -116,9 +117,12 @@ impl<W> HeldWrites<W> {
             return;
         }
         self.checked_at = now;
-        for batch in std::mem::take(&mut self.batches) {
+        // A write that commits too late takes the bandwidth from one that could succeed, so it gets only what those leave.
+        let (timely, late): (Vec<_>, Vec<_>) =
+            self.batches.drain(..).partition(|batch| batch.can_commit_in_time(now, consensus));
+        for batch in timely.into_iter().chain(late) {
             if wait.is_some_and(|wait| batch.may_wait(now, wait, consensus)) {
-                self.batches.push_back(batch);
+                self.batches.push(batch);
             } else {
                 self.bytes -= batch.bytes();
                 self.submit(now, consensus, batch, is_reclaiming);
@@ -147,7 +151,7 @@ impl<W> HeldWrites<W> {
                 wait_of(consensus, is_reclaiming).filter(|_| has_room && adds_data(&next.command));
             if wait.is_some_and(|wait| batch.may_wait(now, wait, consensus)) {
                 self.bytes += batch.bytes();
-                return self.batches.push_back(batch);
+                return self.batches.push(batch);
             }
             batch.proposals.drain(..1).for_each(|next| consensus.queue(next));
         }

@@ -79,6 +79,16 @@ fn fleet_survives_wiped_and_restored_disks() {
     assert!(covered.iter().all(|it| *it >= count / 10), "{covered:?}");
 }
 
+/// L18 applies to only one seed in twenty, which the other tests would miss.
+#[test]
+fn writes_over_slow_links_commit_in_time() {
+    let served = (0..120).map(|seed| match sim::lasting::run(seed, &Options::default()) {
+        Ok((counts, _hash)) => counts.served_over_slow_links,
+        Err(failure) => panic!("seed {seed}: {}", failure.what),
+    });
+    assert!(served.sum::<u64>() >= 5, "too few seeds have slow links");
+}
+
 /// I25. The trace hash covers every event of a run.
 #[test]
 fn the_same_seed_gives_the_same_run() {

@@ -5,7 +5,7 @@
 //! provide, and after a grace period every such request must succeed promptly, at its first attempt:
 //! * L16: if the nodes without a fault are a quorum, they serve reads, renewals and writes.
 //! * L17: if the leader has no fault and a quorum responds, it serves reads and renewals, even if nothing can commit.
-//! * L18: if all links are slow, some writes succeed, and the leader stays.
+//! * L18: if all links are slow, some writes succeed, few of them after their timeout, and the leader stays.
 //!
 //! The invariants are checked meanwhile, and other clients grant, renew and revoke leases.
 
@@ -151,11 +151,14 @@ impl World {
             }
             Forecast::SomeWrites => {
                 self.counts.served_over_slow_links += 1;
-                let is_written = |it: &&Sample| it.kind == Kind::Write && it.took(TIMEOUT);
-                let written = window.iter().filter(is_written).count();
-                if written == 0 || elections > 0 {
+                let writes_within = |limit| {
+                    window.iter().filter(|it| it.kind == Kind::Write && it.took(limit)).count()
+                };
+                let written = writes_within(TIMEOUT);
+                let late = writes_within(u64::MAX) - written;
+                if written <= 3 * late || elections > 0 {
                     return Err(format!(
-                        "L18: {written} writes succeed, after {elections} elections"
+                        "L18: {written} writes succeed and {late} commit too late, after {elections} elections"
                     ));
                 }
                 Ok(())
