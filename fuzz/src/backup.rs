@@ -9,6 +9,7 @@ use kv_backup::{
     continuous::{Catalog, Destination, Period, Target, Users, rebuild, verify},
     snapshot::{Reader, read_all},
 };
+use kv_types::Revision;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{RUNTIME, first_line};
@@ -53,7 +54,7 @@ pub fn backup_files(input: &[u8]) -> bool {
         let catalog = Catalog::read_existing(&from).await?;
         let middle = |it: &Period| {
             [
-                Target::Revision(it.first.midpoint(it.last)),
+                Target::Revision(Revision(it.first.0.midpoint(it.last.0))),
                 Target::Time(it.from_ms.midpoint(it.until_ms)),
             ]
         };

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_types::{
-    AdminRequest, BackupRequest, KeyRange, Request, Response, WatchRequest, WriteOperation,
-    ttl::Ttls,
+    AdminRequest, BackupRequest, KeyRange, LeaseId, Request, Response, Revision, WatchRequest,
+    WriteOperation, ttl::Ttls,
 };
 use tokio::task::yield_now;
 use tokio::time::Instant;
@@ -273,7 +273,7 @@ impl Client {
     /// assert!(!kv.attach("session/8", hour.id()).await?.is_applied(), "there is no such key");
     /// # Ok(()) });
     /// ```
-    pub fn attach(&self, key: impl IntoBytes, lease: u64) -> ConditionalPut {
+    pub fn attach(&self, key: impl IntoBytes, lease: LeaseId) -> ConditionalPut {
         Put::attach(self.clone(), key.into_bytes(), lease)
     }
 
@@ -354,7 +354,7 @@ impl Client {
     /// # Errors
     /// Any read error.
     #[doc(alias = "ping")]
-    pub async fn revision(&self) -> Result<u64> {
+    pub async fn revision(&self) -> Result<Revision> {
         // This range is always empty.
         Ok(self.count(between("", "\0")).consistency(Consistency::Linearizable).await?.revision)
     }
@@ -391,7 +391,7 @@ impl Client {
     ///
     /// # Errors
     /// [`FutureRevision`](crate::ErrorKind::FutureRevision); or any write error.
-    pub async fn compact(&self, revision: u64) -> Result<u64> {
+    pub async fn compact(&self, revision: Revision) -> Result<Revision> {
         match self.write(WriteOperation::Compact { revision }, None).await? {
             Response::Compacted { oldest } => Ok(oldest),
             other => Err(mismatch("a compaction", &other, Effect::Unknown)),
@@ -405,7 +405,7 @@ impl Client {
     /// # kv_server::testing::run(async |kv| {
     /// use kv_client::ErrorKind;
     ///
-    /// let last = 812; // The highest revision that the other store may have used.
+    /// let last = kv_client::Revision(812); // The highest revision that the other store may have used.
     /// kv.raise_revision(last + 1).await?;
     /// kv.put("mode", "on").await?;
     /// let error = kv.get("mode").at(last).await.expect_err("it was another store's");
@@ -416,7 +416,7 @@ impl Client {
     /// # Errors
     /// [`Refused`](crate::ErrorKind::Refused) if the store has keys, or is already at this revision or a later one;
     /// [`BadInput`](crate::ErrorKind::BadInput) if the revision is too high; or any write error.
-    pub async fn raise_revision(&self, revision: u64) -> Result<u64> {
+    pub async fn raise_revision(&self, revision: Revision) -> Result<Revision> {
         match self.write(WriteOperation::RaiseRevision { revision }, None).await? {
             Response::Written { revision, .. } => Ok(revision),
             Response::Refused { revision: current, .. } => Err(Error::new(
@@ -646,12 +646,12 @@ pub(crate) fn interrupted() -> Error {
 }
 
 /// Returns the revision in a response, or 0 if it has none.
-fn revision_of(response: &Response) -> u64 {
+fn revision_of(response: &Response) -> Revision {
     match response {
         Response::Session { .. }
         | Response::Admin(_)
         | Response::Lease { .. }
-        | Response::Compacted { .. } => 0,
+        | Response::Compacted { .. } => Revision::ZERO,
         Response::Written { revision, .. }
         | Response::Deleted { revision, .. }
         | Response::Refused { revision, .. }

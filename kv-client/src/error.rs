@@ -11,7 +11,7 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_types::Fault;
+use kv_types::{Fault, Revision};
 
 /// The result of a call.
 ///
@@ -19,7 +19,7 @@ use kv_types::Fault;
 /// # kv_server::testing::run(async |kv| {
 /// use kv_client::{Client, Result};
 ///
-/// async fn greet(kv: &Client) -> Result<u64> {
+/// async fn greet(kv: &Client) -> Result<kv_client::Revision> {
 ///     Ok(kv.put("greeting", "hello").await?.revision)
 /// }
 /// println!("greeted at revision {}", greet(&kv).await?);
@@ -36,7 +36,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// # kv_server::testing::run(async |kv| {
 /// use kv_client::{Effect, ErrorKind};
 ///
-/// let error = kv.get("key-01").at(1_000_000).await.expect_err("that revision does not exist yet");
+/// let error = kv.get("key-01").at(kv_client::Revision(1_000_000)).await.expect_err("that revision does not exist yet");
 /// assert_eq!(error.kind(), ErrorKind::FutureRevision);
 /// assert_eq!(error.effect(), Effect::None);
 /// assert!(error.is_retryable(), "it may exist later");
@@ -59,7 +59,7 @@ struct Inner {
     message: String,
     hint: String,
     retry_after: Option<Duration>,
-    oldest_revision: Option<u64>,
+    oldest_revision: Option<Revision>,
     malformed_key: Option<Bytes>,
 }
 
@@ -270,7 +270,7 @@ impl Error {
     /// Returns the oldest revision that can still be read, if the requested one was [compacted](ErrorKind::Compacted).
     /// [Example](crate::Client::compact)
     #[must_use]
-    pub fn oldest_revision(&self) -> Option<u64> {
+    pub fn oldest_revision(&self) -> Option<Revision> {
         self.inner.oldest_revision
     }
 
@@ -481,6 +481,8 @@ pub fn bytes_text(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use raft_core::NodeId;
+
     use super::*;
 
     #[test]
@@ -495,7 +497,7 @@ mod tests {
     #[test]
     fn limit_error_names_node_and_setting() {
         let wire = Fault::TooLarge {
-            node: 2,
+            node: NodeId::new(2).unwrap(),
             what: "value".into(),
             size: 5_452_595,
             limit: 1 << 20,
@@ -510,7 +512,7 @@ mod tests {
 
     #[test]
     fn unknown_outcome_is_not_retryable() {
-        let wire = Fault::Overloaded { node: 1, retry_after_ms: 20 };
+        let wire = Fault::Overloaded { node: NodeId::new(1).unwrap(), retry_after_ms: 20 };
         assert!(Error::from_wire(&wire, Effect::None).is_retryable());
         assert!(!Error::from_wire(&wire, Effect::Unknown).is_retryable());
         assert_eq!(

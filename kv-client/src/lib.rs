@@ -368,7 +368,7 @@ pub use kv_types::KeyRange;
 /// assert_eq!((&*found.key, &*found.value), (&b"mode"[..], &b"off"[..]));
 /// assert_eq!(found.create_revision, created.revision);
 /// assert_eq!(found.mod_revision, changed.revision);
-/// assert_eq!((found.version, found.lease), (2, 0));
+/// assert_eq!((found.version, found.lease), (2, kv_client::LeaseId::NONE));
 ///
 /// // As text, or parsed from text.
 /// kv.put("retries", "3").await?;
@@ -379,6 +379,9 @@ pub use kv_types::KeyRange;
 ///
 #[doc(inline)]
 pub use kv_types::{KeyValue, ValueError};
+
+#[doc(inline)]
+pub use kv_types::{LeaseId, Revision};
 
 /// A change to a key, as delivered by a watch.
 ///
@@ -461,7 +464,7 @@ pub mod tools {
         coordination::lock_kind::{Kind, native_lock_of, queues},
         environment::{DEFAULT_ENDPOINTS, TOKEN, TlsFiles, read_password},
         error::{LOGIN_HINT, bytes_text},
-        import::{Copy, FIRST_REVISION, HOLD_TTL, ImportError, import_once},
+        import::{Copy, HOLD_TTL, ImportError, import_once},
         kv::{
             history::{Point, system_time},
             keys::value_too_large,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _, future::join_all, poll};
 use kv_client::{
-    Client, Effect, ErrorKind, WatchEvent, WatchStream, only, prefix, transaction::put,
+    Client, Effect, ErrorKind, Revision, WatchEvent, WatchStream, only, prefix, transaction::put,
 };
 use kv_server::testing::{self, TestResult};
 use kv_testbed::{run, run_on};
@@ -20,7 +20,7 @@ const TTL: Duration = Duration::from_secs(3);
 async fn next_change(events: &mut WatchStream) -> kv_client::Result<u64> {
     loop {
         if let WatchEvent::Changes { revision, .. } = events.next().await.expect("no end")? {
-            return Ok(revision);
+            return Ok(revision.0);
         }
     }
 }
@@ -33,8 +33,8 @@ fn awaited_watch_reports_a_change_before_its_first_poll() {
         let mut listed = kv.watch(prefix("job/")).with_initial_state().await?;
         let written = kv.put("job/1", "").await?.revision;
         kv.delete("job/1").await?;
-        assert_eq!(next_change(&mut plain).await?, written);
-        assert_eq!(next_change(&mut listed).await?, written);
+        assert_eq!(next_change(&mut plain).await?, written.0);
+        assert_eq!(next_change(&mut listed).await?, written.0);
         Ok(())
     });
 }
@@ -85,7 +85,7 @@ fn parked_write_does_not_exhaust_the_session() {
             let puts = join_all((0..1_000).map(|_| kv.put("key", "").into_future()));
             timeout(TTL, puts).await?.into_iter().try_for_each(|it| it.map(drop))?;
         }
-        assert_eq!(parked.await?.revision, 3);
+        assert_eq!(parked.await?.revision, Revision(3));
         Ok(())
     });
 }
@@ -96,9 +96,9 @@ fn parked_watch_does_not_hold_up_an_equal_one() {
         let (mut parked, mut active) = (kv.watch(only("key")).await?, kv.watch(only("key")).await?);
         assert!(timeout(PROMPT, next_change(&mut parked)).await.is_err());
         let written = kv.put("key", "").await?.revision;
-        assert_eq!(timeout(PROMPT, next_change(&mut active)).await??, written);
+        assert_eq!(timeout(PROMPT, next_change(&mut active)).await??, written.0);
         sleep(100 * TTL).await;
-        assert_eq!(next_change(&mut parked).await?, written);
+        assert_eq!(next_change(&mut parked).await?, written.0);
         Ok(())
     });
 }
@@ -148,7 +148,7 @@ fn transaction_starts_over_after_a_compaction() {
         kv.put("key", "old").await?;
         let other = kv.clone();
         let read = kv.transact(async move |attempt| {
-            if attempt.revision() == 2 {
+            if attempt.revision() == Revision(2) {
                 other.compact(other.put("key", "new").await?.revision).await?;
             }
             attempt.get("key").await

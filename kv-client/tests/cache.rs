@@ -9,7 +9,9 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kv_client::typed::{Cache, Codec, Json, Snapshot};
-use kv_client::{Connector, Credentials, Error, ErrorKind, Io, Permission, Secret, prefix};
+use kv_client::{
+    Connector, Credentials, Error, ErrorKind, Io, Permission, Revision, Secret, prefix,
+};
 use kv_testbed::{Setup, run, run_on};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -76,7 +78,7 @@ fn snapshots_never_show_part_of_a_transaction() {
         let mut last = 0;
         while last < 50 {
             let now = timeout(TIMEOUT, cache.changed()).await??;
-            let n = i64::try_from(now.revision() - first.revision())?;
+            let n = i64::try_from(now.revision().since(first.revision()))?;
             assert!(n > last);
             assert_eq!(values(&now), pairs([("a", n), ("b", -n)]));
             last = n;
@@ -113,7 +115,7 @@ fn reaches_revisions_that_changed_other_keys() {
         let (reached, written) =
             tokio::join!(cache.wait_for_revision(other + 1), kv.put("other", ""));
         assert_eq!(reached?.revision(), written?.revision);
-        let error = cache.wait_for_revision(u64::MAX).await.expect_err("it does not exist");
+        let error = cache.wait_for_revision(Revision::MAX).await.expect_err("it does not exist");
         assert_eq!(error.kind(), ErrorKind::Timeout);
         Ok(())
     });

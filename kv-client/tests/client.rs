@@ -11,9 +11,10 @@ use futures::future::join_all;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use kv_client::{
     Client, ClientBuilder, Conditional, Consistency, Credentials, Effect, Error, ErrorKind, Result,
-    prefix,
+    Revision, prefix,
 };
 use kv_types::{Fault, Request};
+use raft_core::NodeId;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -28,7 +29,7 @@ pub(crate) async fn client(fake: &Fake, nodes: &[u64]) -> Client {
 }
 
 fn no_leader(node: u64) -> Act {
-    Act::Fail(Fault::NoLeader { node })
+    Act::Fail(Fault::NoLeader { node: NodeId::new(node).unwrap() })
 }
 
 fn failure<T: std::fmt::Debug>(result: Result<T>) -> Error {
@@ -41,16 +42,16 @@ async fn reads_back_values_and_history() -> Result<()> {
     let kv = client(&fake, &[1, 2, 3, 4]).await;
     let first = kv.put("key-01", "content 01").await?;
     let second = kv.put("key-01", "content 02").previous().await?;
-    assert_eq!((first.revision, second.revision), (2, 3));
+    assert_eq!((first.revision, second.revision), (Revision(2), Revision(3)));
     assert_eq!(second.previous.expect("requested").value, "content 01");
     let found = kv.get("key-01").await?.expect("just written");
     assert_eq!((&found.value[..], found.version), (&b"content 02"[..], 2));
-    assert_eq!((found.create_revision, found.mod_revision), (2, 3));
-    let old = kv.get("key-01").at(2).await?.expect("history is kept");
+    assert_eq!((found.create_revision, found.mod_revision), (Revision(2), Revision(3)));
+    let old = kv.get("key-01").at(Revision(2)).await?.expect("history is kept");
     assert_eq!(old.value, "content 01");
     assert_eq!(kv.get("key-02").await?, None);
     let deleted = kv.delete("key-01").await?;
-    assert_eq!((deleted.revision, deleted.count), (4, 1));
+    assert_eq!((deleted.revision, deleted.count), (Revision(4), 1));
     assert_eq!(kv.delete(prefix("key-")).await?.count, 0);
     Ok(())
 }
@@ -64,11 +65,11 @@ async fn failed_condition_returns_current_value() -> Result<()> {
     else {
         panic!("the key exists");
     };
-    assert_eq!(revision, 2);
+    assert_eq!(revision, Revision(2));
     assert_eq!(current.expect("exists").value, "mine");
     assert!(!kv.put("job", "x").if_value("other").await?.is_applied(), "another value");
-    assert!(kv.put("job", "x").if_revision(2).await?.is_applied(), "unchanged since 2");
-    let error = failure(kv.put("job", "y").if_revision(2).await?.applied());
+    assert!(kv.put("job", "x").if_revision(Revision(2)).await?.is_applied(), "unchanged since 2");
+    let error = failure(kv.put("job", "y").if_revision(Revision(2)).await?.applied());
     assert_eq!((error.kind(), error.effect()), (ErrorKind::ConditionFailed, Effect::None));
     Ok(())
 }
@@ -79,11 +80,14 @@ async fn retried_write_is_applied_once() -> Result<()> {
     fake.script(1, [Act::ApplyAndCut]);
     fake.script(
         2,
-        [Act::ApplyAndFail(Fault::OutcomeUnknown { node: 2, reason: "leader changed".into() })],
+        [Act::ApplyAndFail(Fault::OutcomeUnknown {
+            node: NodeId::new(2).unwrap(),
+            reason: "leader changed".into(),
+        })],
     );
     let kv = client(&fake, &[1, 2, 3]).await;
     let written = kv.put("key", "value").await?;
-    assert_eq!(written.revision, 2, "the original response");
+    assert_eq!(written.revision, Revision(2), "the original response");
     assert_eq!(fake.applied(), 1);
     let tags = fake.tags();
     assert_eq!(tags.len(), 3, "three attempts: {tags:?}");
@@ -100,7 +104,11 @@ async fn follows_and_remembers_leader_hint() -> Result<()> {
     let kv = client(&fake, &[1, 2, 3]).await;
     fake.script(
         1,
-        [Act::Fail(Fault::NotLeader { node: 1, hint: Some(3), hint_addr: Some(fake.address(3)) })],
+        [Act::Fail(Fault::NotLeader {
+            node: NodeId::new(1).unwrap(),
+            hint: Some(NodeId::new(3).unwrap()),
+            hint_addr: Some(fake.address(3)),
+        })],
     );
     let start = Instant::now();
     kv.put("key", "value").await?;
@@ -117,7 +125,11 @@ async fn redirect_loop_backs_off() {
     let kv = client(&fake, &[1, 2]).await;
     for (node, other) in [(1, 2), (2, 1)] {
         let hint_addr = Some(fake.address(other));
-        let error = Fault::NotLeader { node, hint: Some(other), hint_addr };
+        let error = Fault::NotLeader {
+            node: NodeId::new(node).unwrap(),
+            hint: Some(NodeId::new(other).unwrap()),
+            hint_addr,
+        };
         fake.always(node, Some(Act::Fail(error)));
     }
     // Use a read, which needs no session registration.
@@ -212,7 +224,7 @@ async fn retries_during_election() -> Result<()> {
     fake.script(1, vec![no_leader(1); 6]);
     fake.script(2, vec![no_leader(2); 6]);
     let kv = client(&fake, &[1, 2]).await;
-    assert_eq!(kv.put("key", "value").await?.revision, 2);
+    assert_eq!(kv.put("key", "value").await?.revision, Revision(2));
     assert_eq!(fake.applied(), 1);
     Ok(())
 }
@@ -233,7 +245,7 @@ async fn unreachable_cluster_fails_without_effect() {
 #[tokio::test(start_paused = true)]
 async fn honours_retry_after() -> Result<()> {
     let fake = Fake::new(1);
-    let overloaded = Fault::Overloaded { node: 1, retry_after_ms: 200 };
+    let overloaded = Fault::Overloaded { node: NodeId::new(1).unwrap(), retry_after_ms: 200 };
     fake.script(1, [Act::Fail(overloaded.clone())]);
     let kv = client(&fake, &[1]).await;
     let start = Instant::now();
@@ -291,8 +303,11 @@ async fn refused_member_change_keeps_its_reason() {
     let fake = Fake::new(2);
     let kv = client(&fake, &[1, 2]).await;
     let reason = "learner 3 is still catching up".to_owned();
-    let refused =
-        Fault::ChangeRefused { node: 2, reason: reason.clone().into(), retry_after_ms: 0 };
+    let refused = Fault::ChangeRefused {
+        node: NodeId::new(2).unwrap(),
+        reason: reason.clone().into(),
+        retry_after_ms: 0,
+    };
     fake.script(1, [Act::Cut]);
     fake.always(2, Some(Act::Fail(refused)));
     let error = kv.cluster().promote(3).await.unwrap_err();
@@ -306,7 +321,7 @@ async fn expired_session_is_replaced_on_first_attempt() -> Result<()> {
     let kv = client(&fake, &[1]).await;
     kv.put("key", "1").await?;
     fake.expire_sessions();
-    assert_eq!(kv.put("key", "2").await?.revision, 3);
+    assert_eq!(kv.put("key", "2").await?.revision, Revision(3));
     assert_eq!(fake.cluster.store.lock().registered, 2);
 
     // A retry cannot know whether its first attempt was applied before the session expired.
@@ -323,13 +338,13 @@ async fn storage_error_fails_over_reads_and_leaves_writes_unknown() -> Result<()
     let storage = |node| Act::Fail(Fault::Storage { node, reason: "sync failed".into() });
     let kv = client(&fake, &[1, 2]).await;
     kv.put("key", "value").await?;
-    fake.always(1, Some(storage(1)));
+    fake.always(1, Some(storage(NodeId::new(1).unwrap())));
     assert!(kv.get("key").await?.is_some(), "node 2 has it");
-    fake.always(2, Some(storage(2)));
+    fake.always(2, Some(storage(NodeId::new(2).unwrap())));
     let error = failure(kv.put("key", "2").await);
     assert_eq!(error.effect(), Effect::Unknown);
     for node in [1, 2] {
-        fake.script(node, [storage(node)]);
+        fake.script(node, [storage(NodeId::new(node).unwrap())]);
         fake.always(node, Some(Act::Never));
     }
     assert_eq!(failure(kv.get("key").await).kind(), ErrorKind::Storage, "not the last timeout");
@@ -365,7 +380,11 @@ async fn single_endpoint_gets_all_requests() -> Result<()> {
     // A hint to a node that is not among the endpoints is not followed.
     fake.script(
         3,
-        [Act::Fail(Fault::NotLeader { node: 3, hint: Some(1), hint_addr: Some(fake.address(1)) })],
+        [Act::Fail(Fault::NotLeader {
+            node: NodeId::new(3).unwrap(),
+            hint: Some(NodeId::new(1).unwrap()),
+            hint_addr: Some(fake.address(1)),
+        })],
     );
     kv.get("key").await?;
     assert_eq!(fake.contacted(), [3; 5]);
@@ -484,7 +503,7 @@ async fn response_before_close_is_delivered() -> Result<()> {
     let fake = Fake::new(1);
     let kv = client(&fake, &[1]).await;
     fake.script(1, [Act::ApplyAndClose]);
-    assert_eq!(kv.put("key", "1").await?.revision, 2);
+    assert_eq!(kv.put("key", "1").await?.revision, Revision(2));
     assert_eq!(fake.contacted(), [1], "the write was not sent again");
     Ok(())
 }
@@ -512,7 +531,7 @@ async fn survives_node_restart() -> Result<()> {
     let waiting = tokio::spawn(kv.put("key", "2").into_future());
     tokio::task::yield_now().await;
     fake.revive(1);
-    assert_eq!(waiting.await.expect("not cancelled")?.revision, 3);
+    assert_eq!(waiting.await.expect("not cancelled")?.revision, Revision(3));
     assert_eq!(fake.applied(), 2);
     Ok(())
 }
@@ -567,7 +586,8 @@ async fn session_read_requires_last_seen_revision() -> Result<()> {
 async fn too_stale_read_tries_each_node_once() {
     let fake = Fake::new(3);
     for node in 1..=3 {
-        let error = Fault::TooStale { node, age_ms: 900, max_age_ms: 100 };
+        let error =
+            Fault::TooStale { node: NodeId::new(node).unwrap(), age_ms: 900, max_age_ms: 100 };
         fake.always(node, Some(Act::Fail(error)));
     }
     let kv = client(&fake, &[1, 2, 3]).await;
@@ -580,7 +600,7 @@ async fn too_stale_read_tries_each_node_once() {
 #[tokio::test(start_paused = true)]
 async fn read_that_a_node_has_held_in_vain_moves_on() {
     let fake = Fake::new(3);
-    fake.always(1, Some(Act::Fail(Fault::Timeout { node: 1 })));
+    fake.always(1, Some(Act::Fail(Fault::Timeout { node: NodeId::new(1).unwrap() })));
     assert_eq!(client(&fake, &[1, 2, 3]).await.get("key").await, Ok(None));
     assert_eq!(fake.contacted(), [1, 2]);
 }

@@ -5,7 +5,8 @@ use std::{assert_matches, time::Duration};
 use futures::{StreamExt as _, TryStreamExt as _};
 use kv_client::transaction::{count, delete, delete_range, each_of, either, get, key, put, range};
 use kv_client::{
-    Client, ErrorKind, KEY_BYTES_MAX, KeyValue, Result, all, between, only, prefix, starting_at,
+    Client, ErrorKind, KEY_BYTES_MAX, KeyValue, LeaseId, Result, Revision, all, between, only,
+    prefix, starting_at,
 };
 use kv_testbed::{Setup, run};
 
@@ -24,7 +25,7 @@ async fn transcript(kv: &Client) -> Result<Vec<String>> {
         ($($call:expr;)*) => { $(lines.push(format!("{}: {:?}", stringify!($call), $call.await));)* };
     }
     let start = kv.revision().await?;
-    let lease = kv.lease(LONG).id(7).await?;
+    let lease = kv.lease(LONG).id(LeaseId(7)).await?;
     let reads = || [get("a"), range(all()).limit(2), range(all()).reverse(), count(all())];
     let writes =
         || [put("a", "5").previous(), delete("b").previous(), delete_range(starting_at("x"))];
@@ -35,7 +36,7 @@ async fn transcript(kv: &Client) -> Result<Vec<String>> {
         kv.put("leased", "").lease(&lease).if_absent();
         kv.put("leased", "").lease(&lease).if_absent();
         kv.put("leased", "kept").keep_lease().previous();
-        kv.attach("c", 7).previous();
+        kv.attach("c", LeaseId(7)).previous();
         kv.put("", "empty");
         kv.get("");
         kv.get("a");
@@ -88,7 +89,7 @@ async fn transcript(kv: &Client) -> Result<Vec<String>> {
         kv.delete(between("", "b")).in_batches();
         kv.delete(all());
     }
-    let revisions = usize::try_from(kv.revision().await? - start).expect("there are few");
+    let revisions = usize::try_from(kv.revision().await?.since(start)).expect("there are few");
     let history = kv.watch(all()).and(only("a")).from_revision(start + 1).previous().open();
     record! { history.take(revisions).collect::<Vec<_>>(); }
     Ok(lines)
@@ -192,7 +193,7 @@ fn calls_that_reach_beyond_the_scope_are_rejected() {
         for error in [
             app.revoke_lease(lease.id()).await.err(),
             app.compact(written.revision).await.err(),
-            app.raise_revision(100).await.err(),
+            app.raise_revision(Revision(100)).await.err(),
             app.record_backup(std::time::SystemTime::now()).await.err(),
             app.access().add_role("role").await.err(),
         ] {

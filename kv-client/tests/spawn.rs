@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::try_join_all;
-use kv_client::{Client, Permission, Result, Secret, prefix, transaction};
+use kv_client::{Client, LeaseId, Permission, Result, Revision, Secret, prefix, transaction};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -38,7 +38,7 @@ spawnable! { |kv, key, keys|
     kv.put(key, key);
     kv.put(key, key).if_absent();
     kv.delete(key);
-    kv.delete(key).if_revision(2);
+    kv.delete(key).if_revision(Revision(2));
     kv.delete(prefix(key));
     kv.delete(prefix(key)).in_batches();
     kv.range(prefix(key));
@@ -46,8 +46,8 @@ spawnable! { |kv, key, keys|
     kv.count(prefix(key));
     kv.watch(prefix(key)).open().next();
     kv.revision();
-    kv.compact(2);
-    kv.raise_revision(2);
+    kv.compact(Revision(2));
+    kv.raise_revision(Revision(2));
     kv.exists(key);
     kv.increment(key, 1);
     kv.get_many(keys);
@@ -80,8 +80,8 @@ spawnable! { |kv, key, keys|
 
     kv.lease(Duration::MAX).keep_alive().await?.lost();
     kv.lease(Duration::MAX).await?.revoke();
-    kv.revoke_lease(1);
-    kv.keep_alive(&[1]);
+    kv.revoke_lease(LeaseId(1));
+    kv.keep_alive(&[LeaseId(1)]);
     kv.leases();
     kv.lock(key).holder();
     Box::pin(kv.lock(key).watch_holder()).next();
@@ -144,7 +144,7 @@ spawnable! { |kv, key, keys|
     };
     kv.typed::<String>(key).cache().await?.changed();
     kv.typed::<String>(key).cache().await?.sync();
-    kv.typed::<String>(key).cache().await?.wait_for_revision(2);
+    kv.typed::<String>(key).cache().await?.wait_for_revision(Revision(2));
     Box::pin(kv.typed::<String>(key).watch()).next();
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kv_client::{
-    Client, ErrorKind, Result, prefix,
+    Client, ErrorKind, LeaseId, Result, Revision, prefix,
     tools::LeaseHistory as _,
     transaction::{delete, put},
 };
@@ -16,7 +16,7 @@ async fn leases(kv: &Client) -> Result<usize> {
     Ok(kv.leases().await?.len())
 }
 
-async fn lease_of(kv: &Client, key: &str) -> Result<u64> {
+async fn lease_of(kv: &Client, key: &str) -> Result<LeaseId> {
     Ok(kv.get(key).await?.expect("the key exists").lease)
 }
 
@@ -125,7 +125,7 @@ fn history_keeps_the_ttls_of_ended_leases_until_it_is_compacted() {
         assert_eq!(created(first, first + 200).await?, expected);
         assert_eq!(created(first + 60, first + 130).await?, expected[60..130]);
         kv.compact(first + 150).await?;
-        let left = created(0, u64::MAX).await?;
+        let left = created(Revision::ZERO, Revision::MAX).await?;
         assert!(left.ends_with(&expected[149..]) && left.len() < 120, "{left:?}");
         Ok(())
     });

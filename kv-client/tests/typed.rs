@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
 use kv_client::typed::{Typed, TypedEvent, Versioned};
-use kv_client::{Client, Effect, ErrorKind, Result, prefix};
+use kv_client::{Client, Effect, ErrorKind, LeaseId, Result, prefix};
 use kv_testbed::run;
 use tokio::time::timeout;
 
@@ -91,7 +91,7 @@ fn every_read_reports_a_malformed_value_alike() {
 async fn write_in_every_way(
     kv: &Client,
     numbers: &Typed<u32>,
-    lease: u64,
+    lease: LeaseId,
 ) -> Result<[Result<()>; 5]> {
     kv.delete(prefix("n/")).await?;
     let keys = ["n/put", "n/replace", "n/transact", "n/update"];
@@ -115,7 +115,7 @@ async fn write_in_every_way(
 fn every_write_gets_the_lease_or_ttl_of_its_handle() {
     run(async |kv| {
         let (old, new) = (kv.lease(LONG).await?.id(), kv.lease(LONG).await?);
-        let leases_after = async |numbers: &Typed<u32>| -> Result<Vec<u64>> {
+        let leases_after = async |numbers: &Typed<u32>| -> Result<Vec<LeaseId>> {
             write_in_every_way(&kv, numbers, old).await?.into_iter().collect::<Result<()>>()?;
             let items = kv.range(prefix("n/")).await?.items;
             assert!(items.len() == 5 && items.iter().all(|item| item.value == "1"));
@@ -123,7 +123,7 @@ fn every_write_gets_the_lease_or_ttl_of_its_handle() {
         };
         let guard = kv.lock("numbers").ttl(LONG).acquire().await?;
         for numbers in [kv.typed("n/"), kv.typed("n/").fenced_by(&guard)] {
-            assert_eq!(leases_after(&numbers).await?, [0, 0, old, old, old]);
+            assert_eq!(leases_after(&numbers).await?, [0, 0, old.0, old.0, old.0].map(LeaseId));
             assert_eq!(leases_after(&numbers.with_lease(&new)).await?, [new.id(); 5]);
             let leases = leases_after(&numbers.with_ttl(2 * LONG)).await?;
             assert_eq!(kv.keep_alive(&leases).await?, [Some(2 * LONG); 5]);
@@ -140,7 +140,7 @@ fn former_holder_changes_nothing_and_leaves_no_lease() {
         let fenced = kv.typed::<u32>("n/").fenced_by(&former);
         former.release().await?;
         for numbers in [fenced.with_ttl(LONG), fenced.fenced_by(&held), fenced] {
-            let writes = write_in_every_way(&kv, &numbers, 0).await?;
+            let writes = write_in_every_way(&kv, &numbers, LeaseId::NONE).await?;
             let old = numbers.get("put").await?.ok_or("it exists")?;
             let deletes = [
                 numbers.delete("put").await.map(drop),

@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::join_all;
-use kv_client::{Client, Consistency, Effect, ErrorKind, Result, WatchEvent, prefix};
+use kv_client::{
+    Client, Consistency, Effect, ErrorKind, LeaseId, Result, Revision, WatchEvent, prefix,
+};
 use kv_testbed::until;
 use kv_types::{Fault, Limit, LimitChange, Resource, Subject};
+use raft_core::NodeId;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
@@ -148,7 +151,7 @@ fn refusal_waits_only_briefly_for_a_frozen_former_leader() {
         kv.put("key", "1").await?;
         kv.cluster().status().await?;
         let (_pause, began) = (cluster.process(leader).pause(None), Instant::now());
-        let error = kv.compact(77).await.expect_err("there is no such revision");
+        let error = kv.compact(Revision(77)).await.expect_err("there is no such revision");
         assert_eq!(error.effect(), Effect::Unknown, "{error}");
         assert!(began.elapsed() < Duration::from_secs(3), "after {:?}", began.elapsed());
         Ok(())
@@ -184,7 +187,7 @@ fn success_of_an_overtaken_attempt_is_returned() {
 
 fn response_lost() -> Act {
     let reason = "what was there before is compacted".to_owned();
-    Act::Fail(Fault::ResponseLost { node: 3, revision: 7, reason })
+    Act::Fail(Fault::ResponseLost { node: NodeId::new(3).unwrap(), revision: Revision(7), reason })
 }
 
 /// Makes a write that is overtaken at nodes 1 and 2. Those act once node 3 has responded with `last`, as all do from then on.
@@ -203,7 +206,7 @@ async fn overtake_twice(late: [Act; 2], last: Act) -> Result<u64> {
         }
         gate.add_permits(2);
     };
-    Ok(tokio::join!(biased; kv.put("key", "2"), elect).0?.revision)
+    Ok(tokio::join!(biased; kv.put("key", "2"), elect).0?.revision.0)
 }
 
 #[tokio::test(start_paused = true)]
@@ -217,7 +220,7 @@ async fn success_of_either_of_two_overtaken_attempts_is_returned() {
 
 #[tokio::test(start_paused = true)]
 async fn refusal_is_definite_only_if_all_overtaken_attempts_are_refused() {
-    let refusal = Act::Fail(Fault::Compacted { requested: 1, oldest: 2 });
+    let refusal = Act::Fail(Fault::Compacted { requested: Revision(1), oldest: Revision(2) });
     let effect = async |late| overtake_twice(late, refusal.clone()).await.unwrap_err().effect();
     assert_eq!(effect([refusal.clone(), refusal.clone()]).await, Effect::None);
     for other in [response_lost(), Act::Cut, Act::Never] {
@@ -261,7 +264,8 @@ fn missing_lease_is_definite_whatever_became_of_an_earlier_attempt() {
         kv.put("key", "1").await?;
         kv.cluster().status().await?;
         let _pause = cluster.process(leader).pause(None);
-        let error = kv.put("key", "2").lease_id(77).await.expect_err("there is no such lease");
+        let error =
+            kv.put("key", "2").lease_id(LeaseId(77)).await.expect_err("there is no such lease");
         assert_eq!((error.kind(), error.effect()), (ErrorKind::LeaseNotFound, Effect::None));
         Ok(())
     });

@@ -4,7 +4,7 @@ use std::fmt;
 
 use kv_net::Port;
 use kv_types::{
-    IncarnationId, Versions, first_release,
+    IncarnationId, Revision, Versions, first_release,
     takeover::{HistoryEnd, SUPERSEDED},
 };
 
@@ -142,7 +142,7 @@ impl Refusal {
             Self::Busy { limit } => (9, 0, limit.into()),
             Self::Stopping => (10, 0, 0),
             Self::Removed { node, at } => (11, node.into(), at.into()),
-            Self::Superseded(end) => (14, end.incarnation.0.into(), end.revision.into()),
+            Self::Superseded(end) => (14, end.incarnation.0.into(), end.revision.0.into()),
             Self::Unknown { code } => (code, 0, 0),
         }
     }
@@ -168,7 +168,7 @@ impl Refusal {
             11 => Self::Removed { node: small(found), at: small(expected) },
             14 => Self::Superseded(HistoryEnd {
                 incarnation: IncarnationId(small(found)),
-                revision: small(expected),
+                revision: Revision(small(expected)),
             }),
             code => Self::Unknown { code },
         })

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kv_types::{
     AdminRequest, FORWARDED_READS_VERSION, Growing, LoggedIn, Login, ManageRequest, ManageResponse,
     NodeDescription, NodeQuery, NodeReply, NodeStatus, OLDEST_VERSION, Outcome, RepairRequest,
-    RepairResponse, Response, SnapshotAsk, SnapshotPart, SnapshotRefusal, TimedRequest,
+    RepairResponse, Response, Revision, SnapshotAsk, SnapshotPart, SnapshotRefusal, TimedRequest,
     WatchRequest, ttl::Ttls,
 };
 use serde::{Deserialize, Serialize};
@@ -63,9 +63,9 @@ pub struct Reads {
     /// The applied log index.
     pub index: u64,
     /// The revision at that index.
-    pub revision: u64,
+    pub revision: Revision,
     /// The compaction revision at that index.
-    pub oldest_revision: u64,
+    pub oldest_revision: Revision,
     /// The log index of the last change to the users and roles.
     pub access_epoch: u64,
     /// The encoded membership, if a read has asked for the members.

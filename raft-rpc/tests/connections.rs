@@ -13,6 +13,7 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use futures::{FutureExt as _, future::BoxFuture};
 use kv_types::*;
+use kv_types::{LeaseId, Revision};
 use raft_core::{Envelope, LogIndex, Message, NodeId, Term, Ticket};
 use raft_rpc::*;
 use tarpc::context::Context;
@@ -178,12 +179,12 @@ impl Gated {
         let item = KeyValue {
             key: Bytes::new(),
             value,
-            create_revision: 0,
-            mod_revision: 0,
+            create_revision: Revision::ZERO,
+            mod_revision: Revision::ZERO,
             version: 0,
-            lease: 0,
+            lease: LeaseId::NONE,
         };
-        vec![Ok(Response::Value { revision: 1, found: Some(item) })]
+        vec![Ok(Response::Value { revision: Revision(1), found: Some(item) })]
     }
 
     fn serve(self) -> ServeNative<Executes<impl FnOnce(Vec<TimedRequest>) -> Responses + Clone>> {
@@ -203,7 +204,10 @@ fn timed(number: u32) -> Vec<TimedRequest> {
 fn overloaded(request: &NativeRequest) -> Option<NativeResponse> {
     let NativeRequest::Execute { batch } = request else { return None };
     Some(NativeResponse::Execute(vec![
-        Err(Fault::Overloaded { node: 1, retry_after_ms: 5 });
+        Err(Fault::Overloaded {
+            node: NodeId::new(1).unwrap(),
+            retry_after_ms: 5
+        });
         batch.len()
     ]))
 }

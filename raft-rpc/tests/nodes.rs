@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use kv_types::{
+    LeaseId, Revision,
     takeover::{
         DataReport, MemberReport, SupersededRead, TakeoverPlan, TakeoverRequest, TakeoverResponse,
     },
@@ -21,11 +22,14 @@ fn node(id: u64) -> NodeId {
 
 /// Returns one of each outcome that `messages` has no sample of.
 fn outcomes() -> Vec<Outcome> {
-    let (node, revision, retry_after_ms) = (2, 7, 0);
+    let (node, revision, retry_after_ms) = (NodeId::new(2).unwrap(), Revision(7), 0);
     let kind = WriteKind::Transacted { wrote: true };
-    let in_use = ChangeRefusal::PeerUrlInUse { url: "http://a:1".to_owned(), owner: 1 };
+    let in_use = ChangeRefusal::PeerUrlInUse {
+        url: "http://a:1".to_owned(),
+        owner: NodeId::new(1).unwrap(),
+    };
     let learners = ChangeRefusal::TooManyLearners { limit: 1 };
-    let response = Response::Compacted { oldest: 5 };
+    let response = Response::Compacted { oldest: Revision(5) };
     vec![
         Ok(Success::AtRevision { response, revision, has_effect: false }),
         Ok(Response::Written { revision, previous: None }.into()),
@@ -120,7 +124,10 @@ fn basic_messages() -> String {
     add(&mut found, PeerResponse::Delivered);
     add(&mut found, LeaderRequest::Write { batch: vec![write(1)], timeout_ms: 9 });
     add(&mut found, LeaderRequest::Administer { request: AdminRequest::Leases, timeout_ms: 9 });
-    add(&mut found, LeaderResponse::Administer(Err(Fault::NoLeader { node: 2 })));
+    add(
+        &mut found,
+        LeaderResponse::Administer(Err(Fault::NoLeader { node: NodeId::new(2).unwrap() })),
+    );
     outcomes().into_iter().for_each(|it| add(&mut found, LeaderResponse::Write(vec![it])));
     for query in [NodeQuery::Report(Survey::Clients), NodeQuery::Disconnect(7)] {
         add(&mut found, LeaderRequest::Query { query });
@@ -135,7 +142,7 @@ fn basic_messages() -> String {
     add(
         &mut found,
         NativeResponse::Execute(vec![Err(Fault::LimitExceeded {
-            node: 2,
+            node: NodeId::new(2).unwrap(),
             exceeded,
             retry_after_ms: 5,
         })]),
@@ -150,39 +157,46 @@ fn add_ttls_and_watches(file: &mut String) {
     let request = TimedRequest { timeout_ms: 9, request: Request::Write(write) };
     let batch = vec![(request, Ttls(vec![("k".into(), 500)]))];
     add(file, NativeRequest::ExecuteWithTtls { batch });
-    let written = Response::Written { revision: 7, previous: None };
+    let written = Response::Written { revision: Revision(7), previous: None };
     add(file, NativeResponse::ExecuteWithTtls(vec![Ok(written)]));
-    let request = ManageRequest::CreatedLeases { after: 1, upto: 2 };
+    let request = ManageRequest::CreatedLeases { after: Revision(1), upto: Revision(2) };
     add(file, NativeRequest::Manage { request, timeout_ms: 9 });
-    let created = CreatedLeases { upto: 2, ttls_ms: vec![(3, 500)] };
+    let created = CreatedLeases { upto: Revision(2), ttls_ms: vec![(LeaseId(3), 500)] };
     add(file, NativeResponse::Manage(Ok(ManageResponse::CreatedLeases(created))));
 
     let ranges = vec![KeyRange { start: "a".into(), end: Some("b".into()) }];
-    let watch = WatchRequest { ranges, after: 7, previous: true, wait_ms: 8 };
+    let watch = WatchRequest { ranges, after: Revision(7), previous: true, wait_ms: 8 };
     add(file, NativeRequest::ResumeWatch { watch, timeout_ms: 9 });
-    add(file, NativeResponse::ResumeWatch(vec![Err(Fault::NoLeader { node: 2 })]));
+    add(
+        file,
+        NativeResponse::ResumeWatch(vec![Err(Fault::NoLeader { node: NodeId::new(2).unwrap() })]),
+    );
 }
 
 /// Adds each step of a takeover, and each result.
 fn add_takeover(file: &mut String) {
-    let keys = SupersededRead::Keys { revision: 7, start: "k".into(), values_after: 5 };
+    let keys = SupersededRead::Keys {
+        revision: Revision(7),
+        start: "k".into(),
+        values_after: Revision(5),
+    };
     for request in [
         TakeoverRequest::Plan { voters: vec!["n".to_owned()] },
         TakeoverRequest::Start { source: 1, voters: vec![1, 2] },
         TakeoverRequest::ListSuperseded,
-        TakeoverRequest::Read(3, SupersededRead::Changes(7)),
+        TakeoverRequest::Read(3, SupersededRead::Changes(Revision(7))),
         TakeoverRequest::Read(3, keys),
         TakeoverRequest::Rejoin(3),
     ] {
         let request = ManageRequest::Takeover(request);
         add(file, NativeRequest::Manage { request, timeout_ms: 9 });
     }
-    let page = Response::Compacted { oldest: 5 };
+    let page = Response::Compacted { oldest: Revision(5) };
     for response in [TakeoverResponse::Done, TakeoverResponse::Page(page.clone())] {
         add(file, NativeResponse::Manage(Ok(ManageResponse::Takeover(response))));
     }
     // A superseded node replies to a read with a bare outcome.
-    for outcome in [Ok(page), Err(Fault::NoLeader { node: 3 })] {
+    for outcome in [Ok(page), Err(Fault::NoLeader { node: NodeId::new(3).unwrap() })] {
         add(file, outcome);
     }
 }
@@ -192,11 +206,11 @@ fn grown_takeover_responses(has_values: bool) -> [NativeResponse; 2] {
     let data = DataReport {
         generation: 1,
         log_end: (2, 3),
-        revision: 4,
+        revision: Revision(4),
         written_ms: 5,
-        oldest_revision: 6,
+        oldest_revision: Revision(6),
         age_ms: Some(7),
-        shared_revision: Some(8),
+        shared_revision: Some(Revision(8)),
     };
     let member = |id, data| {
         Growing(MemberReport {
@@ -239,7 +253,7 @@ fn messages_of_version_12_match_golden_bytes() {
         Recovery,
     ];
     for cause in causes {
-        add(&mut found, NativeResponse::Execute(vec![Err(cause.at(2))]));
+        add(&mut found, NativeResponse::Execute(vec![Err(cause.at(NodeId::new(2).unwrap()))]));
     }
     add(&mut found, LeaderRequest::Measure {});
     add(
@@ -268,9 +282,16 @@ fn messages_of_version_12_match_golden_bytes() {
 fn messages_of_version_13_match_golden_bytes() {
     let mut found = String::new();
     add(&mut found, LeaderRequest::Read { batch: vec!["x".into()], timeout_ms: 9 });
-    let (outcomes, membership) = (vec![Err(Fault::Timeout { node: 2 })], Some("m".into()));
-    let reads =
-        Reads { outcomes, index: 7, revision: 5, oldest_revision: 2, access_epoch: 3, membership };
+    let (outcomes, membership) =
+        (vec![Err(Fault::Timeout { node: NodeId::new(2).unwrap() })], Some("m".into()));
+    let reads = Reads {
+        outcomes,
+        index: 7,
+        revision: Revision(5),
+        oldest_revision: Revision(2),
+        access_epoch: 3,
+        membership,
+    };
     add(&mut found, LeaderResponse::Read(Ok(reads)));
     add(&mut found, LeaderRequest::Access {});
     add(&mut found, LeaderResponse::Access("x".into()));

@@ -12,7 +12,9 @@ use futures::{Stream, StreamExt as _, stream};
 use kv_net::when_woken;
 use kv_service::{Account, Charge, NodeView, Op, Operation, RequestContext, Service};
 use kv_state::{access::Need, jobs::Applied};
-use kv_types::{Fault, Login, Outcome, Request, Response, Success, WriteOperation, WriteRequest};
+use kv_types::{
+    Fault, Login, Outcome, Request, Response, Revision, Success, WriteOperation, WriteRequest,
+};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -117,7 +119,7 @@ impl Caller {
     pub(crate) async fn write_with_revision(
         &self,
         operation: WriteOperation,
-    ) -> GrpcResult<(u64, bool, Response)> {
+    ) -> GrpcResult<(Revision, bool, Response)> {
         let op = self.op(Request::Write(WriteRequest { tag: None, operation }));
         let result = self.service().call_in_full(&self.ctx, op).await;
         let (success, _memory) = result.map_err(|error| self.status(&error))?;
@@ -150,8 +152,7 @@ impl Caller {
 
     /// Records the rejection of a request whose `size` exceeds the `limit` configured by `setting`.
     pub(crate) fn reject_size(&self, size: usize, limit: usize, setting: &str) -> Status {
-        let (node, what, setting) =
-            (self.view().id().get(), "request".to_owned(), setting.to_owned());
+        let (node, what, setting) = (self.view().id(), "request".to_owned(), setting.to_owned());
         self.reject(&Fault::TooLarge {
             node,
             what,
@@ -226,7 +227,7 @@ impl Caller {
 
     /// Returns a revision that includes every write that was acknowledged before the call. The users, roles and alarms are then
     /// as recent, but this node need not have applied the keys.
-    pub(crate) async fn refresh(&self) -> GrpcResult<u64> {
+    pub(crate) async fn refresh(&self) -> GrpcResult<Revision> {
         self.service().refresh(self.timeout).await.map_err(|error| self.reject(&error))
     }
 
@@ -252,13 +253,13 @@ impl Caller {
     }
 
     /// Returns the newest revision that this node knows of. It suits only responses that describe no state.
-    pub(crate) fn revision(&self) -> u64 {
-        self.view().known_revision().max(self.gateway.reported.load(Ordering::Relaxed))
+    pub(crate) fn revision(&self) -> Revision {
+        self.view().known_revision().max(Revision(self.gateway.reported.load(Ordering::Relaxed)))
     }
 
     /// Waits briefly until this node has applied the revisions that it has reported, unless it is far behind.
     pub(crate) async fn wait_for_reported(&self) {
-        let reported = self.gateway.reported.load(Ordering::Relaxed);
+        let reported = Revision(self.gateway.reported.load(Ordering::Relaxed));
         if self.view().applied().revision < reported && !self.service().is_behind() {
             drop(Box::pin(self.service().await_revision(reported, Instant::now() + LAG_MAX)).await);
         }
@@ -284,6 +285,11 @@ pub(crate) fn end_with<T: Send + 'static>(
 /// Converts a number for etcd. Lease ids may use all 64 bits; other numbers stay below 2^53.
 pub(crate) const fn signed(number: u64) -> i64 {
     number.cast_signed()
+}
+
+/// Returns the revision that a read asks for, unless it asks for the current one.
+pub(crate) fn read_revision(number: i64) -> Option<Revision> {
+    (number > 0).then_some(Revision(number.cast_unsigned()))
 }
 
 /// Converts a client's number, treating negative ones as 0.

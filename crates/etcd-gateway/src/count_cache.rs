@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use kv_types::{KeyRange, KeyValue, Threshold};
+use kv_types::{KeyRange, KeyValue, Revision, Threshold};
 use parking_lot::Mutex;
 
 /// The maximum number of concurrent listings whose counts are cached.
@@ -15,7 +15,7 @@ const COUNTS_MAX: Threshold = Threshold::new("cached counts", 1_000);
 #[derive(Debug)]
 struct Count {
     range: KeyRange,
-    revision: u64,
+    revision: Revision,
     keys: u64,
 }
 
@@ -24,7 +24,7 @@ struct Count {
 pub(crate) struct CountCache(Mutex<VecDeque<Count>>);
 
 impl CountCache {
-    pub(crate) fn insert(&self, range: KeyRange, revision: u64, keys: u64) {
+    pub(crate) fn insert(&self, range: KeyRange, revision: Revision, keys: u64) {
         let mut counts = self.0.lock();
         // A listing needs only its latest count.
         counts.retain(|it| it.revision != revision || it.range.end != range.end);
@@ -39,7 +39,7 @@ impl CountCache {
         &self,
         page: &[KeyValue],
         (start, end): (&Bytes, Option<&Bytes>),
-        revision: u64,
+        revision: Revision,
     ) -> Option<u64> {
         let counts = self.0.lock();
         let is_known = |it: &&Count| {
@@ -55,6 +55,8 @@ impl CountCache {
 
 #[cfg(test)]
 mod tests {
+    use kv_types::LeaseId;
+
     use super::*;
 
     #[test]
@@ -68,27 +70,47 @@ mod tests {
             keys.map(|key| KeyValue {
                 key: key.into(),
                 value: Bytes::new(),
-                create_revision: 1,
-                mod_revision: 1,
+                create_revision: Revision(1),
+                mod_revision: Revision(1),
                 version: 1,
-                lease: 0,
+                lease: LeaseId::NONE,
             })
         };
         let count_after = |keys, start: &'static str, end: Option<&'static str>, revision| {
             let end = end.map(Bytes::from);
             counts.count_after(&page(keys), (&start.into(), end.as_ref()), revision)
         };
-        counts.insert(range("c", Some("z")), 5, 10);
-        assert_eq!(count_after(["c", "d"], "c", Some("z"), 5), Some(8));
-        assert_eq!(count_after(["b", "c"], "a", Some("z"), 5), Some(9), "overlapping page");
-        assert_eq!(count_after(["a", "b"], "a", Some("z"), 5), None, "there may be more before c");
-        assert_eq!(count_after(["d", "e"], "d", Some("z"), 5), None, "there may be more after c");
-        assert_eq!(count_after(["c", "d"], "c", Some("z"), 6), None, "different revision");
-        assert_eq!(count_after(["c", "d"], "c", None, 5), None, "different end");
-        counts.insert(range("f", Some("z")), 5, 3);
-        assert_eq!(count_after(["c", "d"], "c", Some("z"), 5), None, "superseded by a later count");
+        counts.insert(range("c", Some("z")), Revision(5), 10);
+        assert_eq!(count_after(["c", "d"], "c", Some("z"), Revision(5)), Some(8));
+        assert_eq!(
+            count_after(["b", "c"], "a", Some("z"), Revision(5)),
+            Some(9),
+            "overlapping page"
+        );
+        assert_eq!(
+            count_after(["a", "b"], "a", Some("z"), Revision(5)),
+            None,
+            "there may be more before c"
+        );
+        assert_eq!(
+            count_after(["d", "e"], "d", Some("z"), Revision(5)),
+            None,
+            "there may be more after c"
+        );
+        assert_eq!(
+            count_after(["c", "d"], "c", Some("z"), Revision(6)),
+            None,
+            "different revision"
+        );
+        assert_eq!(count_after(["c", "d"], "c", None, Revision(5)), None, "different end");
+        counts.insert(range("f", Some("z")), Revision(5), 3);
+        assert_eq!(
+            count_after(["c", "d"], "c", Some("z"), Revision(5)),
+            None,
+            "superseded by a later count"
+        );
         for revision in 6..=(6 + COUNTS_MAX.get() as u64) {
-            counts.insert(range("a", None), revision, 1);
+            counts.insert(range("a", None), Revision(revision), 1);
         }
         assert_eq!(counts.0.lock().len(), COUNTS_MAX.get());
     }

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use kv_types::{Fault, LoginRefusal, Response};
+use kv_types::{Fault, LoginRefusal, Overload, Response};
 use tonic::{Code, Status, metadata::MetadataValue};
 
 /// The result of a gRPC method.
@@ -135,20 +135,20 @@ pub(crate) fn cancel_reason(status: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
+/// Clients recognize the error by its exact message, so the cause is a header.
+pub(crate) fn saturated(cause: Overload) -> Status {
+    let mut status = error(Code::ResourceExhausted, "too many requests");
+    status.metadata_mut().insert("kv-overload-cause", MetadataValue::from_static(cause.as_str()));
+    status
+}
+
 /// Translates a native error into its etcd equivalent.
 pub(crate) fn status_of(native: &Fault) -> Status {
     match native {
         // Clients take this error to another node.
         Fault::NotLeader { .. } | Fault::NoLeader { .. } | Fault::Recovering { .. } => no_leader(),
         Fault::Overloaded { .. } => error(Code::ResourceExhausted, "too many requests"),
-        // Clients recognize the error by its exact message, so the cause is a header.
-        Fault::Saturated { cause, .. } => {
-            let mut status = error(Code::ResourceExhausted, "too many requests");
-            status
-                .metadata_mut()
-                .insert("kv-overload-cause", MetadataValue::from_static(cause.as_str()));
-            status
-        }
+        Fault::Saturated { cause, .. } => saturated(*cause),
         Fault::ResponseLost { revision, reason, .. } => {
             response_lost(&format!("applied at revision {revision}, but {reason}"))
         }

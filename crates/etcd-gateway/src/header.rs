@@ -6,19 +6,20 @@
 use std::sync::atomic::Ordering;
 
 use etcd_wire::messages::ResponseHeader;
+use kv_types::Revision;
 
 use crate::caller::{Caller, signed};
 
 impl Caller {
     /// Returns the header of a response. `revision` must stem from the state that the rest of the response describes.
-    pub(crate) fn header(&self, revision: u64) -> Option<ResponseHeader> {
+    pub(crate) fn header(&self, revision: Revision) -> Option<ResponseHeader> {
         let view = self.view();
-        self.gateway.reported.fetch_max(revision, Ordering::Relaxed);
+        self.gateway.reported.fetch_max(revision.0, Ordering::Relaxed);
         Some(ResponseHeader {
             #[expect(clippy::cast_possible_truncation, reason = "etcd's cluster id has 64 bits")]
             cluster_id: view.cluster_id().map_or(0, |cluster| cluster.0) as u64,
             member_id: view.id().get(),
-            revision: signed(revision),
+            revision: signed(revision.0),
             raft_term: view.leader_term().0,
         })
     }
@@ -30,6 +31,6 @@ impl Caller {
 }
 
 /// Returns the header of an operation within a transaction. As in etcd, it has only a revision.
-pub(crate) fn operation_header(revision: u64) -> Option<ResponseHeader> {
-    Some(ResponseHeader { revision: signed(revision), ..ResponseHeader::default() })
+pub(crate) fn operation_header(revision: Revision) -> Option<ResponseHeader> {
+    Some(ResponseHeader { revision: signed(revision.0), ..ResponseHeader::default() })
 }

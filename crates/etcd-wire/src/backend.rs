@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, io, time::Duration};
 
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
-use kv_types::{Change, ChangeLog, LEASE_HOLD};
+use kv_types::{Change, ChangeLog, LEASE_HOLD, LeaseId, Revision};
 use prost::Message as _;
 
 use crate::{
@@ -19,8 +19,8 @@ use crate::{
 #[derive(Debug)]
 pub struct Backend {
     database: Database,
-    oldest: u64,
-    leases: Vec<(u64, Duration)>,
+    oldest: Revision,
+    leases: Vec<(LeaseId, Duration)>,
     /// The users and roles.
     pub access: Converted,
 }
@@ -51,13 +51,13 @@ impl Backend {
         if let Some(bucket) = database.bucket("lease")? {
             database.each(&bucket, |_id, lease| {
                 let Lease { id, ttl } = Lease::read(lease)?;
-                leases.push((id.cast_unsigned(), Duration::from_secs(ttl.unsigned_abs())));
+                leases.push((LeaseId(id.cast_unsigned()), Duration::from_secs(ttl.unsigned_abs())));
                 Ok(())
             })?;
         }
         // The snapshot was taken right after an import.
         leases.retain(|(id, _ttl)| *id != LEASE_HOLD);
-        Ok(Self { oldest, leases, access: Converted::read(&database)?, database })
+        Ok(Self { oldest: Revision(oldest), leases, access: Converted::read(&database)?, database })
     }
 
     /// Returns whether a cut-over to another cluster has stopped this one's writes.
@@ -86,11 +86,11 @@ impl Backend {
     ///
     /// # Errors
     /// Fails if the database is damaged or cannot be read.
-    pub fn fingerprint(&self) -> io::Result<(u64, String)> {
+    pub fn fingerprint(&self) -> io::Result<(Revision, String)> {
         let (mut digest, mut revision) = (Context::new(&SHA256), self.oldest);
         digest.update(&self.metadata()?);
         self.for_each_revision(&mut |changes| {
-            revision = changes.iter().map(|it| it.revision).fold(revision, u64::max);
+            revision = changes.iter().map(|it| it.revision).fold(revision, Revision::max);
             digest.update(&postcard::to_vec(&changes).map_err(io::Error::other)?);
             Ok(())
         })?;
@@ -100,11 +100,11 @@ impl Backend {
 }
 
 impl ChangeLog for Backend {
-    fn oldest(&self) -> u64 {
+    fn oldest(&self) -> Revision {
         self.oldest
     }
 
-    fn leases(&self) -> &[(u64, Duration)] {
+    fn leases(&self) -> &[(LeaseId, Duration)] {
         &self.leases
     }
 
@@ -114,7 +114,7 @@ impl ChangeLog for Backend {
         take: &mut dyn FnMut(Vec<Change>) -> io::Result<()>,
     ) -> io::Result<()> {
         let Some(bucket) = self.database.bucket("key")? else { return Ok(()) };
-        let (mut revision, mut changes) = (0, BTreeMap::<Bytes, Change>::new());
+        let (mut revision, mut changes) = (Revision::ZERO, BTreeMap::<Bytes, Change>::new());
         let mut emit = |changes: &mut BTreeMap<Bytes, Change>| {
             let changes: Vec<Change> = std::mem::take(changes).into_values().collect();
             if changes.is_empty() {
@@ -143,6 +143,8 @@ impl ChangeLog for Backend {
 mod tests {
     use std::io::Write as _;
 
+    use kv_types::Revision;
+
     use super::*;
     use crate::{bolt::Layout, messages::KeyValue, records::place};
 
@@ -167,9 +169,9 @@ mod tests {
             Ok(())
         });
         read.unwrap();
-        assert_eq!((revisions, backend.oldest()), (vec![2], 1_002));
+        assert_eq!((revisions, backend.oldest()), (vec![Revision(2)], Revision(1_002)));
         let [one, other] = [backend, bumped("2")].map(|it| it.fingerprint().unwrap());
-        assert_eq!((one.0, other.0), (1_002, 1_002));
+        assert_eq!((one.0, other.0), (Revision(1_002), Revision(1_002)));
         assert_ne!(one.1, other.1);
     }
 }

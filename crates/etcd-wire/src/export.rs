@@ -2,7 +2,7 @@
 
 use std::io;
 
-use kv_types::{AccessBackup, LEASE_HOLD};
+use kv_types::{AccessBackup, LEASE_HOLD, LeaseId, Revision};
 use prost::Message as _;
 
 use crate::{
@@ -33,9 +33,9 @@ impl DatabaseFile {
     /// # Errors
     /// Fails if the users cannot be serialized.
     pub fn new(
-        revision: u64,
+        revision: Revision,
         keys: Elements,
-        leases: &[(u64, u64)],
+        leases: &[(LeaseId, u64)],
         access: &AccessBackup,
         members: &[Member],
     ) -> io::Result<Self> {
@@ -77,7 +77,7 @@ pub fn record(item: kv_types::KeyValue) -> Vec<u8> {
 }
 
 /// Receives the revision and the ordinal of a key, the size of its [`record`], and the record if that was asked for.
-pub type Visit<'a> = &'a mut dyn FnMut((u64, u64), usize, &[u8]) -> io::Result<()>;
+pub type Visit<'a> = &'a mut dyn FnMut((Revision, u64), usize, &[u8]) -> io::Result<()>;
 
 /// A database that holds none of its keys in memory. `K` visits them in the order in which they were written, with or without
 /// their records.
@@ -99,7 +99,7 @@ impl<K: Fn(bool, Visit<'_>) -> io::Result<()>> LargeBuckets<K> {
     fn fill(&self, bucket: usize, tree: &mut TreeWriter<'_>) -> io::Result<()> {
         match bucket {
             0 => (self.keys)(tree.needs_values(), &mut |(revision, ordinal), len, record| {
-                tree.push(&place(revision, ordinal), len, record)
+                tree.push(&place(revision.0, ordinal), len, record)
             }),
             _ => self.leases.iter().try_for_each(|(id, lease)| tree.push(id, lease.len(), lease)),
         }
@@ -112,9 +112,9 @@ impl<K: Fn(bool, Visit<'_>) -> io::Result<()>> StreamedDatabase<K> {
     /// # Errors
     /// Fails if `keys` fails, or if the users cannot be serialized.
     pub fn new(
-        revision: u64,
+        revision: Revision,
         keys: K,
-        leases: &[(u64, u64)],
+        leases: &[(LeaseId, u64)],
         access: &AccessBackup,
         members: &[Member],
     ) -> io::Result<Self> {
@@ -138,23 +138,23 @@ impl<K: Fn(bool, Visit<'_>) -> io::Result<()>> StreamedDatabase<K> {
     }
 }
 
-fn lease_records(leases: &[(u64, u64)]) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn lease_records(leases: &[(LeaseId, u64)]) -> Vec<(Vec<u8>, Vec<u8>)> {
     let lease =
-        |&(id, ttl_ms): &(u64, u64)| records::lease(id, ttl_ms.div_ceil(1_000).cast_signed());
+        |&(id, ttl_ms): &(LeaseId, u64)| records::lease(id.0, ttl_ms.div_ceil(1_000).cast_signed());
     leases.iter().filter(|(id, _)| *id != LEASE_HOLD).map(lease).collect()
 }
 
 fn small_buckets(
-    revision: u64,
+    revision: Revision,
     access: &AccessBackup,
     members: &[Member],
 ) -> io::Result<Vec<InlineBucket>> {
-    let applied = if members.is_empty() { revision } else { members.len() as u64 };
+    let applied = if members.is_empty() { revision.0 } else { members.len() as u64 };
     let mut meta = vec![
         (b"consistent_index".to_vec(), applied.to_be_bytes().to_vec()),
         // The file contains no older revisions.
-        (b"finishedCompactRev".to_vec(), place(revision, 0)),
-        (b"scheduledCompactRev".to_vec(), place(revision, 0)),
+        (b"finishedCompactRev".to_vec(), place(revision.0, 0)),
+        (b"scheduledCompactRev".to_vec(), place(revision.0, 0)),
     ];
     if !members.is_empty() {
         meta.push((b"term".to_vec(), founding::TERM.to_be_bytes().to_vec()));

@@ -3,6 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
+use kv_types::Revision;
 use prost::Message;
 
 use super::messages::KeyValue;
@@ -49,7 +50,7 @@ pub fn change(place: &[u8], value: &[u8]) -> io::Result<kv_types::Change> {
     let item = KeyValue::decode(value).map_err(|_malformed| damaged("a change"))?;
     let (key, is_removed) = (item.key.clone(), place.get(17) == Some(&TOMBSTONE));
     let now = (!is_removed).then(|| kv_types::KeyValue::from(item));
-    Ok(kv_types::Change { revision, key, now, previous: None })
+    Ok(kv_types::Change { revision: Revision(revision), key, now, previous: None })
 }
 
 /// Encodes the key and value of a record in the bucket `lease`.
@@ -71,6 +72,8 @@ impl Lease {
 
 #[cfg(test)]
 mod tests {
+    use kv_types::{LeaseId, Revision};
+
     use super::*;
 
     #[test]
@@ -84,7 +87,10 @@ mod tests {
             lease: -1,
         };
         let put = change(&place(7, 1), &item.encode_to_vec()).unwrap();
-        assert_eq!((put.revision, put.now.as_ref().map(|it| it.lease)), (7, Some(u64::MAX)));
+        assert_eq!(
+            (put.revision, put.now.as_ref().map(|it| it.lease)),
+            (Revision(7), Some(LeaseId(u64::MAX)))
+        );
         let removal = KeyValue { key: "a".into(), ..KeyValue::default() };
         let removed = change(&[place(8, 0), b"t".to_vec()].concat(), &removal.encode_to_vec());
         let removed = removed.unwrap();

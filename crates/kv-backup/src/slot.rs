@@ -4,7 +4,9 @@ use std::path::{self, Path};
 use std::time::Duration;
 
 use kv_client::Client;
-use kv_types::{BACKUP_TEXT_BYTES_MAX, BackupChange, BackupMode, BackupReport, Growing, Response};
+use kv_types::{
+    BACKUP_TEXT_BYTES_MAX, BackupChange, BackupMode, BackupReport, Growing, Response, Revision,
+};
 use tokio::time::{sleep, timeout};
 
 use crate::{error::BackupError, redacted::redacted, s3_settings::endpoint};
@@ -60,9 +62,10 @@ impl Slot {
     /// Holds the current revision while `work` runs, and then removes the slot.
     pub async fn hold_during<T>(&self, work: impl Future<Output = T>) -> T {
         // If this fails, so does the work, and with a better error.
-        let position =
-            timeout(TIMEOUT, self.kv.revision()).await.map_or(0, Result::unwrap_or_default);
-        if position == 0 {
+        let position = timeout(TIMEOUT, self.kv.revision())
+            .await
+            .map_or(Revision::ZERO, Result::unwrap_or_default);
+        if position == Revision::ZERO {
             return work.await;
         }
         let renew =

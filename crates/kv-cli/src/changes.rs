@@ -3,7 +3,7 @@
 use std::io;
 
 use kv_formats::jsonl::Object;
-use kv_types::KeyValue;
+use kv_types::{KeyValue, LeaseId};
 
 use crate::args::{Format, Global, ShowValues};
 use crate::change_table::ChangeTable;
@@ -33,7 +33,7 @@ impl<'a> Preview<'a> {
         action: &str,
         key: &[u8],
         current: Option<&KeyValue>,
-        target: Option<(&[u8], u64)>,
+        target: Option<(&[u8], LeaseId)>,
     ) -> Result<(), Failure> {
         let values = [current.map(|it| &*it.value), target.map(|(value, _lease)| value)];
         match self.output.format() {
@@ -43,7 +43,7 @@ impl<'a> Preview<'a> {
                     if let Some(value) = self.view.show(value).bytes() {
                         object = object.with_bytes("value", value);
                     }
-                    object = object.with("lease", lease);
+                    object = object.with("lease", lease.0);
                 }
                 let current = current.map(|it| self.view.item(it));
                 self.output.line(&object.with_object("current", current).to_line())

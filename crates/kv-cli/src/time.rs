@@ -11,6 +11,7 @@ use kv_client::{
     Client,
     tools::{Point, system_time},
 };
+use kv_types::Revision;
 use kv_types::units::{show_utc, timestamp};
 
 /// How far a time may be ahead of this machine's clock, since it may come from the cluster's.
@@ -22,7 +23,7 @@ const EXAMPLES: &str =
 /// A point in the history, as the user wrote it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum When {
-    Revision(u64),
+    Revision(Revision),
     Time(SystemTime),
     /// A duration before now, which depends on whose clock is asked.
     Ago(Duration),
@@ -69,7 +70,7 @@ pub(crate) fn point(text: &str) -> Result<When, String> {
 /// Parses a point in the history, and rejects revision 0.
 pub(crate) fn nonzero_point(text: &str) -> Result<When, String> {
     Some(point(text)?)
-        .filter(|it| *it != When::Revision(0))
+        .filter(|it| *it != When::Revision(Revision::ZERO))
         .ok_or_else(|| "revisions start at 1".to_owned())
 }
 
@@ -227,7 +228,7 @@ mod tests {
                 "{text}"
             );
         }
-        assert_eq!(end_point("7"), Ok(When::Revision(7)));
+        assert_eq!(end_point("7"), Ok(When::Revision(Revision(7))));
     }
 
     #[test]
@@ -250,7 +251,7 @@ mod tests {
 
     #[test]
     fn numbers_are_revisions_and_the_future_is_rejected() {
-        assert_eq!(point("0910"), Ok(When::Revision(910)));
+        assert_eq!(point("0910"), Ok(When::Revision(Revision(910))));
         assert!(point("2999-01-01").is_err_and(|error| error.contains("future")));
         let time = SystemTime::UNIX_EPOCH + Duration::from_millis(1_772_356_200_123);
         assert_eq!(point(&format_time(time)), Ok(When::Time(time)));

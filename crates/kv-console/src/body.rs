@@ -22,7 +22,7 @@ pub(super) fn json_response(
     };
     let account = ctx.conn().account();
     if !account.try_cover(&mut memory, text.len()) {
-        return Err(Overload::RequestMemory.at(service.view().id().get()));
+        return Err(Overload::RequestMemory.at(service.view().id()));
     }
     Ok(reply(StatusCode::OK, JSON, account.attach(text, memory)))
 }

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::join_all;
 use kv_service::{NodeSummary, Service};
 use kv_types::{
-    Inspection, NodeDescription, NodeStatus, SelfReport,
+    Inspection, NodeDescription, NodeStatus, Revision, SelfReport,
     health::{self, CATCH_UP_TIME, Health, STUCK},
 };
 use raft_core::{Membership, NodeId};
@@ -30,7 +30,7 @@ pub(crate) struct ClusterView {
     /// The id of the node that built this view.
     told_by: u64,
     leader: Option<u64>,
-    revision: u64,
+    revision: Revision,
     /// The number of additional voter failures that the cluster tolerates, or `None` if it cannot commit writes.
     to_spare: Option<usize>,
     /// The worst problem of the cluster as a whole.
@@ -189,7 +189,12 @@ fn judge(nodes: &[Observation], index: u64, id: String, told_by: NodeId) -> Clus
         id,
         told_by: told_by.get(),
         leader: rules.leader().map(|(leader, _term)| leader.id),
-        revision: nodes.iter().flat_map(|it| &it.status).map(|it| it.revision).max().unwrap_or(0),
+        revision: nodes
+            .iter()
+            .flat_map(|it| &it.status)
+            .map(|it| it.revision)
+            .max()
+            .unwrap_or(Revision::ZERO),
         to_spare: rules.voters_to_spare(),
         problem: describe_health(rules.health()),
         nodes: nodes.iter().map(member).collect(),
@@ -269,7 +274,7 @@ mod tests {
                 is_up: end.is_some(),
                 status: end.map(|last_index| NodeStatus {
                     last_index,
-                    revision: 0,
+                    revision: Revision::ZERO,
                     members: Vec::new(),
                     ..status(id, if id == 1 { Role::Leader } else { Role::Follower }, 0, Some(1))
                 }),

@@ -1,5 +1,7 @@
 //! [`Query`]: the parameters in a URL. They are percent-encoded bytes, since a key need not be UTF-8.
 
+use std::str::FromStr;
+
 use bytes::Bytes;
 use hyper::Uri;
 use kv_net::percent_decode;
@@ -31,12 +33,12 @@ impl<'a> Query<'a> {
         self.raw(name) == Some("yes")
     }
 
-    pub(super) fn number(self, name: &str) -> Result<Option<u64>, Fault> {
+    pub(super) fn number<T: FromStr>(self, name: &str) -> Result<Option<T>, Fault> {
         let parse = |text: &str| text.parse().map_err(|_invalid| invalid(name, "is not a number"));
         self.raw(name).map(parse).transpose()
     }
 
-    pub(super) fn required_number(self, name: &str) -> Result<u64, Fault> {
+    pub(super) fn required_number<T: FromStr>(self, name: &str) -> Result<T, Fault> {
         self.number(name)?.ok_or_else(|| invalid(name, "is missing"))
     }
 }
@@ -54,8 +56,8 @@ mod tests {
         let query = Query("key=a+b%2f%FF%00&empty&at=7&bad=%4&sign=%+1");
         assert_eq!(query.bytes("key"), Ok(Bytes::from_static(b"a+b/\xff\0")));
         assert_eq!((query.bytes("empty"), query.bytes("none")), (Ok("".into()), Ok("".into())));
-        assert_eq!((query.number("at"), query.number("none")), (Ok(Some(7)), Ok(None)));
+        assert_eq!((query.number::<u8>("at"), query.number::<u8>("none")), (Ok(Some(7)), Ok(None)));
         assert!(query.bytes("bad").is_err() && query.bytes("sign").is_err());
-        assert!(query.number("key").is_err() && query.required_number("none").is_err());
+        assert!(query.number::<u8>("key").is_err() && query.required_number::<u8>("none").is_err());
     }
 }

@@ -16,7 +16,7 @@ use kv_state::{
     LeaseNews,
     jobs::{ApplyDone, ApplyJob},
 };
-use kv_types::Outcome;
+use kv_types::{LeaseId, Outcome};
 use raft_core::{Envelope, FatalError, LogIndex, NodeId, RoleChange};
 use raft_log::{FetchDone, FetchJob, LogDone, LogJob};
 
@@ -52,7 +52,7 @@ pub enum ReplicaInput<W> {
     /// A request to renew or list leases, which only the leader can serve.
     KeepAlive {
         /// The leases to renew, or `None` to list all leases.
-        leases: Option<Vec<u64>>,
+        leases: Option<Vec<LeaseId>>,
         /// The caller waiting for the response.
         waiter: W,
     },
@@ -100,7 +100,7 @@ pub enum ReplicaInput<W> {
     /// A request for the status of one lease, which only the leader can serve.
     LookUpLease {
         /// The id of the lease.
-        lease: u64,
+        lease: LeaseId,
         /// The caller waiting for the response.
         waiter: W,
     },

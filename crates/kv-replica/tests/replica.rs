@@ -27,15 +27,15 @@ use bytes::Bytes;
 use harness::{Cluster, DIR, config, put, register, tagged};
 use kv_replica::{OpenError, Parts, ReplicaConfig, ReplicaFailure, ReplicaInput};
 use kv_state::identity::IdentityError;
-use kv_types::{Condition, Fault, Response, WriteOperation, WriteRequest};
+use kv_types::{Condition, Fault, Response, Revision, WriteOperation, WriteRequest};
 use lsm_store::{
     Executor,
     rng::SplitMix64,
     vfs::{self, CrashPolicy, FaultKind, FaultWhen, MemVfs, OpSet, Vfs},
 };
-use raft_core::{Leases, LogIndex, Micros, RoleKind};
+use raft_core::{Leases, LogIndex, Micros, NodeId, RoleKind};
 
-fn written(response: Result<Response, Fault>) -> u64 {
+fn written(response: Result<Response, Fault>) -> Revision {
     match response {
         Ok(Response::Written { revision, .. }) => revision,
         other => panic!("not written: {other:?}"),
@@ -46,25 +46,25 @@ fn written(response: Result<Response, Fault>) -> u64 {
 fn one_voter_serves_puts_conditions_deletes_and_reads() {
     let mut cluster = Cluster::new(1, 1);
     assert_eq!(cluster.await_leader(), 1, "the only one");
-    assert_eq!(written(cluster.write(1, &put("a", "1"))), 2, "a fresh store is at 1");
-    assert_eq!(written(cluster.write(1, &put("a", "2"))), 3, "the next");
+    assert_eq!(written(cluster.write(1, &put("a", "1"))), Revision(2), "a fresh store is at 1");
+    assert_eq!(written(cluster.write(1, &put("a", "2"))), Revision(3), "the next");
     let found = cluster.read(1, "a").unwrap().unwrap();
     assert_eq!(
         (&found.value[..], found.create_revision, found.mod_revision),
-        (&b"2"[..], 2, 3),
+        (&b"2"[..], Revision(2), Revision(3)),
         "read"
     );
     assert_eq!(found.version, 2, "written twice");
     let operation = WriteOperation::Put {
         key: Bytes::from_static(b"a"),
         value: Bytes::from_static(b"3"),
-        condition: Condition::Revision(2),
+        condition: Condition::Revision(Revision(2)),
         return_previous: false,
     };
     let refused = cluster.write(1, &WriteRequest { tag: None, operation });
     assert_eq!(
         refused,
-        Ok(Response::Refused { revision: 3, current: Some(found.clone()) }),
+        Ok(Response::Refused { revision: Revision(3), current: Some(found.clone()) }),
         "refused"
     );
     let operation = WriteOperation::Delete {
@@ -73,7 +73,7 @@ fn one_voter_serves_puts_conditions_deletes_and_reads() {
         return_previous: true,
     };
     let deleted = cluster.write(1, &WriteRequest { tag: None, operation });
-    let expected = Response::Deleted { revision: 4, count: 1, previous: Some(found) };
+    let expected = Response::Deleted { revision: Revision(4), count: 1, previous: Some(found) };
     assert_eq!(deleted, Ok(expected), "deleted");
     assert_eq!(cluster.read(1, "a").unwrap(), None, "gone");
 }
@@ -165,7 +165,7 @@ fn recovers_from_crash_during_startup() {
         cluster.run(50);
         let applied = cluster.status(1).applied;
         assert_eq!(applied.state_hash, hash.state_hash, "seed {seed}: the state differs");
-        assert_eq!(applied.revision, 31, "seed {seed}");
+        assert_eq!(applied.revision, Revision(31), "seed {seed}");
     }
 }
 
@@ -260,8 +260,8 @@ fn follower_serves_reads_and_redirects_writes() {
     assert_eq!(&found.value[..], b"1", "the newest value");
     let refused = cluster.write(follower, &put("a", "2"));
     let expected = Fault::NotLeader {
-        node: follower,
-        hint: Some(leader),
+        node: NodeId::new(follower).unwrap(),
+        hint: Some(NodeId::new(leader).unwrap()),
         hint_addr: Some(format!("127.0.0.1:{}", 3330 + leader)),
     };
     assert_eq!(refused, Err(expected), "the hint");
@@ -294,7 +294,8 @@ fn retry_after_lost_response_applies_once() {
         let second = cluster.await_leader();
         assert_ne!(second, first, "seed {seed}: another one leads");
         let retry = cluster.write(second, &tagged(put("counter", "1"), session, 2));
-        let Ok(Response::Written { revision: 3, previous: Some(previous) }) = &retry else {
+        let Ok(Response::Written { revision: Revision(3), previous: Some(previous) }) = &retry
+        else {
             panic!("seed {seed}: {retry:?}")
         };
         assert_eq!(&previous.value[..], b"0", "seed {seed}: what was there before");

@@ -9,6 +9,7 @@ use kv_state::adds_data;
 use kv_types::{
     AccessChange, AlarmKind, ClusterAlarm, Fault, Request, WriteOperation, WriteRequest,
 };
+use raft_core::NodeId;
 
 use super::{Op, Operation, Service};
 
@@ -32,7 +33,7 @@ impl Service {
     pub(super) fn check_alarms(&self, operation: Operation, command: &Bytes) -> Result<(), Fault> {
         let changes_data = || !matches!(operation, Operation::Admin | Operation::Session);
         for alarm in self.auth.live.now().alarms() {
-            let node = alarm.member;
+            let node = NodeId::new(alarm.member).unwrap_or(self.local.id);
             match alarm.kind {
                 AlarmKind::NoSpace if adds_data(command) => {
                     return Err(Fault::QuotaExceeded { node });
@@ -47,8 +48,8 @@ impl Service {
     }
 
     /// Raises `NOSPACE` for a member that is over its quota. If that fails, the next rejected write tries again.
-    pub(super) async fn raise_quota_alarm(&self, member: u64) {
-        let alarm = ClusterAlarm { member, kind: AlarmKind::NoSpace };
+    pub(super) async fn raise_quota_alarm(&self, member: NodeId) {
+        let alarm = ClusterAlarm { member: member.get(), kind: AlarmKind::NoSpace };
         // All writes in flight are rejected together, and one proposal is enough.
         let Ok(_raising) = self.raising_alarm.try_acquire() else { return };
         if self.is_raised(alarm) {

@@ -9,7 +9,7 @@ use kv_state::{
     command::{self, Origin},
 };
 use kv_telemetry::metrics::Held;
-use kv_types::{AdminRequest, AdminResponse, Fault, Outcome, Response, Success};
+use kv_types::{AdminRequest, AdminResponse, Fault, LeaseId, Outcome, Response, Success};
 use raft_core::{NodeId, RoleChange};
 use tokio::time::{Instant, timeout_at};
 
@@ -304,7 +304,7 @@ impl Service {
 
     /// Notes the leases that a connection has granted or renewed.
     fn record_leases(&self, Pending { ctx, action, .. }: &Pending, outcome: &Outcome) {
-        let record = |lease: &u64, ttl_ms: &u64| {
+        let record = |lease: &LeaseId, ttl_ms: &u64| {
             ctx.conn.client.record_lease(self.local.clock.now(), *lease, *ttl_ms)
         };
         match (action, response_of(outcome)) {
@@ -339,7 +339,7 @@ impl Service {
                     let (protocol, address) =
                         (pending.ctx.protocol.name(), &*pending.ctx.conn.address);
                     let origin = Origin {
-                        node: self.local.node(),
+                        node: self.local.node().get(),
                         protocol: protocol.to_owned(),
                         address: address.to_owned(),
                     };

@@ -12,7 +12,7 @@ use kv_state::{
 use kv_telemetry::audit::{Record, ResponseRecord};
 use kv_types::{
     AccessBackup, Consistency, Fault, GetRequest, Inspection, NodeDescription, NodeStatus, Outcome,
-    Response,
+    Response, Revision,
 };
 use raft_core::{Micros, NodeId, RoleKind};
 use rustix::process::{Resource, getrlimit};
@@ -145,7 +145,7 @@ impl Service {
         let vars = serde_json::json!({
             "file_descriptor_limit": getrlimit(Resource::Nofile).current,
             "raft.status": {
-                "id": format!("{:x}", self.local.node()),
+                "id": format!("{:x}", self.local.node().get()),
                 "lead": format!("{:x}", status.leader.map_or(0, NodeId::get)),
                 "raftState": state,
                 "term": status.term.0,
@@ -171,7 +171,7 @@ impl Service {
     ///
     /// # Errors
     /// There was no leader or quorum in time.
-    pub async fn refresh(&self, timeout: Duration) -> Result<u64, Fault> {
+    pub async fn refresh(&self, timeout: Duration) -> Result<Revision, Fault> {
         let barrier = |deadline| self.dispatcher.read_anywhere(ReadRequest::Barrier, deadline);
         self.retry_read(timeout, barrier).await.map(|_| self.view.known_revision())
     }
@@ -180,7 +180,7 @@ impl Service {
     ///
     /// # Errors
     /// It has not by the deadline.
-    pub async fn await_revision(&self, revision: u64, deadline: Instant) -> Result<(), Fault> {
+    pub async fn await_revision(&self, revision: Revision, deadline: Instant) -> Result<(), Fault> {
         if self.view.applied().revision < revision {
             let consistency = Consistency::AtLeast(revision);
             let get = GetRequest { key: "\0".into(), revision: None, consistency };

@@ -9,7 +9,9 @@ use kv_state::{
     LeaseView, StateReader,
     access::{Keys, Need, Rules},
 };
-use kv_types::{AdminRequest, AdminResponse, Fault, LeaseStatus, Listed, Request, Response};
+use kv_types::{
+    AdminRequest, AdminResponse, Fault, LeaseId, LeaseStatus, Listed, Request, Response, Revision,
+};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
@@ -34,7 +36,7 @@ pub(super) struct Renewals {
 }
 
 /// Lease ids, which result in the remaining milliseconds.
-type RenewalQueue = Queue<u64, Result<u64, Fault>>;
+type RenewalQueue = Queue<LeaseId, Result<u64, Fault>>;
 
 impl Renewals {
     const fn queue(&self, is_routine: bool) -> &RenewalQueue {
@@ -61,7 +63,7 @@ impl Service {
     pub async fn keep_alive(
         self: &Arc<Self>,
         ctx: &RequestContext,
-        lease: u64,
+        lease: LeaseId,
     ) -> Result<u64, Fault> {
         self.check_standby(ctx).await?;
         if self.view.is_auth_enabled() {
@@ -106,7 +108,7 @@ impl Service {
     /// Renews leases in one request, and returns their TTLs.
     async fn renew(
         self: &Arc<Self>,
-        leases: Vec<u64>,
+        leases: Vec<LeaseId>,
         deadline: Instant,
     ) -> Result<Vec<u64>, Fault> {
         let timeout = deadline.saturating_duration_since(Instant::now());
@@ -122,7 +124,7 @@ impl Service {
     pub(super) async fn check_renewal(
         &self,
         auth: &AuthContext,
-        leases: &[u64],
+        leases: &[LeaseId],
     ) -> Result<(), Fault> {
         if auth.permits(Need::Write(Keys::ALL)) {
             return Ok(());
@@ -174,10 +176,10 @@ impl Service {
     pub async fn lease(
         &self,
         ctx: &RequestContext,
-        lease: u64,
+        lease: LeaseId,
         with_keys: bool,
         timeout: Duration,
-    ) -> Result<(u64, Option<(Vec<Bytes>, Charge)>), Fault> {
+    ) -> Result<(Revision, Option<(Vec<Bytes>, Charge)>), Fault> {
         self.pace_read(ctx, Operation::Lease, timeout).await?;
         let listing = if with_keys { Listing::LeaseKeys(lease) } else { Listing::Lease(lease) };
         let (Listed::Lease { revision, keys }, memory) = self.list(ctx, listing, timeout).await?
@@ -191,7 +193,7 @@ impl Service {
     ///
     /// # Errors
     /// There is no leader.
-    pub async fn lease_ids(&self, timeout: Duration) -> Result<(u64, Vec<u64>), Fault> {
+    pub async fn lease_ids(&self, timeout: Duration) -> Result<(Revision, Vec<LeaseId>), Fault> {
         let Listed::LeaseIds { revision, ids } =
             self.list_internal(Listing::LeaseIds, timeout).await?
         else {
@@ -215,7 +217,7 @@ impl Service {
     pub async fn sample_lease_keys(
         &self,
         ctx: &RequestContext,
-        leases: Vec<u64>,
+        leases: Vec<LeaseId>,
         limit: usize,
     ) -> Result<Vec<Vec<Bytes>>, Fault> {
         let (state, auth) = (self.state.clone(), self.auth_of(ctx));
@@ -229,7 +231,7 @@ impl Service {
 }
 
 impl Renewer for (StateReader, AuthContext) {
-    fn keys(&self, lease: u64) -> Result<impl Iterator<Item = Result<Bytes, Fault>>, Fault> {
+    fn keys(&self, lease: LeaseId) -> Result<impl Iterator<Item = Result<Bytes, Fault>>, Fault> {
         LeaseView::new(&self.0, lease).keys()
     }
 

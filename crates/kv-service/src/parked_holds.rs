@@ -6,6 +6,7 @@ use std::{
 };
 
 use kv_node::base::holds::{HOLD_TIME, Hold};
+use kv_types::Revision;
 use tokio::time::Instant;
 
 /// The time that a program may take for one event.
@@ -14,7 +15,7 @@ const EVENT_TIME: Duration = Duration::from_secs(5);
 /// The holds of the watches that have no request, by position.
 #[derive(Debug, Default)]
 pub(super) struct ParkedHolds {
-    by_position: BTreeMap<u64, Parked>,
+    by_position: BTreeMap<Revision, Parked>,
     /// The number of entries at which the revoked ones are removed.
     prune_at: usize,
 }
@@ -33,7 +34,7 @@ impl ParkedHolds {
     /// `hold` must return a hold that has no other user, because its expiry is changed.
     pub(super) fn park(
         &mut self,
-        position: u64,
+        position: Revision,
         events: usize,
         hold: impl FnOnce() -> Option<Hold>,
     ) {
@@ -59,7 +60,7 @@ impl ParkedHolds {
     }
 
     /// Returns the hold of a request that continues after `position`.
-    pub(super) fn take(&mut self, position: u64) -> Option<Hold> {
+    pub(super) fn take(&mut self, position: Revision) -> Option<Hold> {
         let Entry::Occupied(mut entry) = self.by_position.entry(position) else { return None };
         entry.get_mut().watches -= 1;
         Some(if entry.get().watches == 0 { entry.remove().hold } else { entry.get().hold.clone() })

@@ -17,8 +17,9 @@ use kv_state::{
     access::{Keys, UserId},
     successor,
 };
-use kv_types::{Fault, KeyRange, Threshold};
+use kv_types::{Fault, KeyRange, LeaseId, Threshold};
 use parking_lot::Mutex;
+use raft_core::NodeId;
 use tokio::time::timeout;
 
 /// The time after which a read counts as slow: half of the shortest TTL.
@@ -33,7 +34,7 @@ const OVERHEAD_BYTES: usize = 96;
 /// The inputs of a check.
 pub(super) trait Renewer: Send + 'static {
     /// Reads the keys of a lease in ascending order. This may block.
-    fn keys(&self, lease: u64) -> Result<impl Iterator<Item = Result<Bytes, Fault>>, Fault>;
+    fn keys(&self, lease: LeaseId) -> Result<impl Iterator<Item = Result<Bytes, Fault>>, Fault>;
 
     /// Returns whether the user may write `keys`.
     fn may_write(&self, keys: Keys<'_>) -> bool;
@@ -49,8 +50,8 @@ pub(super) struct RenewalCheck(Arc<Mutex<Entries>>);
 /// Entries move to `current` when they are refreshed, so those of ended leases are dropped with `previous`.
 #[derive(Debug, Default)]
 struct Entries {
-    current: BTreeMap<(u64, UserId), Entry>,
-    previous: BTreeMap<(u64, UserId), Entry>,
+    current: BTreeMap<(LeaseId, UserId), Entry>,
+    previous: BTreeMap<(LeaseId, UserId), Entry>,
     current_bytes: usize,
 }
 
@@ -66,10 +67,10 @@ impl RenewalCheck {
     /// Checks that `user` may write all keys of `leases`.
     pub(super) async fn check(
         &self,
-        node: u64,
+        node: NodeId,
         user: UserId,
         renewer: impl Renewer,
-        leases: &[u64],
+        leases: &[LeaseId],
     ) -> Result<(), Fault> {
         let (mut unread, mut has_fallback) = (Vec::new(), true);
         for lease in leases {
@@ -115,7 +116,7 @@ impl RenewalCheck {
 }
 
 /// Returns the fewest writable ranges that contain the keys of a lease, or the denial of a key.
-fn writable_ranges(renewer: &impl Renewer, lease: u64) -> Result<Vec<KeyRange>, Fault> {
+fn writable_ranges(renewer: &impl Renewer, lease: LeaseId) -> Result<Vec<KeyRange>, Fault> {
     let mut ranges: Vec<KeyRange> = Vec::new();
     for key in renewer.keys(lease)? {
         let key = key?;
@@ -134,16 +135,16 @@ fn writable_ranges(renewer: &impl Renewer, lease: u64) -> Result<Vec<KeyRange>, 
 }
 
 impl Entries {
-    fn get(&mut self, id: (u64, UserId)) -> Option<&mut Entry> {
+    fn get(&mut self, id: (LeaseId, UserId)) -> Option<&mut Entry> {
         self.current.get_mut(&id).or_else(|| self.previous.get_mut(&id))
     }
 
-    fn remove(&mut self, id: (u64, UserId)) {
+    fn remove(&mut self, id: (LeaseId, UserId)) {
         self.previous.remove(&id);
         self.current_bytes -= self.current.remove(&id).map_or(0, |entry| bytes(&entry.ranges));
     }
 
-    fn insert(&mut self, id: (u64, UserId), ranges: Vec<KeyRange>) {
+    fn insert(&mut self, id: (LeaseId, UserId), ranges: Vec<KeyRange>) {
         if self.current_bytes > GENERATION_BYTES.get() {
             (self.previous, self.current_bytes) = (mem::take(&mut self.current), 0);
         }
@@ -173,8 +174,14 @@ mod tests {
     }
 
     impl Renewer for Fake {
-        fn keys(&self, _lease: u64) -> Result<impl Iterator<Item = Result<Bytes, Fault>>, Fault> {
-            let keys = self.disk.recv().unwrap_or(Err(Fault::ShuttingDown { node: 1 }))?;
+        fn keys(
+            &self,
+            _lease: LeaseId,
+        ) -> Result<impl Iterator<Item = Result<Bytes, Fault>>, Fault> {
+            let keys = self
+                .disk
+                .recv()
+                .unwrap_or(Err(Fault::ShuttingDown { node: NodeId::new(1).unwrap() }))?;
             Ok(keys.into_iter().map(Ok))
         }
 
@@ -206,7 +213,7 @@ mod tests {
         prefixes: &'static [&'static str],
     ) -> (mpsc::Sender<Read>, impl Future<Output = Result<(), Fault>>) {
         let (sender, disk) = mpsc::channel();
-        (sender, check.check(1, user, Fake { prefixes, disk }, &[7]))
+        (sender, check.check(NodeId::new(1).unwrap(), user, Fake { prefixes, disk }, &[LeaseId(7)]))
     }
 
     /// Returns a check that has seen user 1 renew a lease with keys under `a` and `c`.
@@ -215,7 +222,7 @@ mod tests {
         let (disk, renewal) = renew(&check, 1, &["a", "c"]);
         disk.send(keys(&["a1", "a2", "c1"])).unwrap();
         renewal.await.unwrap();
-        assert_eq!(check.0.lock().get((7, 1)).unwrap().ranges.len(), 2);
+        assert_eq!(check.0.lock().get((LeaseId(7), 1)).unwrap().ranges.len(), 2);
         check
     }
 
@@ -240,21 +247,24 @@ mod tests {
             disk.send(keys(&["a1", "c1"])).unwrap();
         }
         assert_eq!((revoked.await, other_user.await), (Err(denied()), Err(denied())));
-        assert!(check.0.lock().get((7, 1)).is_none(), "a denial leaves no fallback");
+        assert!(check.0.lock().get((LeaseId(7), 1)).is_none(), "a denial leaves no fallback");
     }
 
     #[tokio::test]
     async fn a_late_denial_or_read_error_removes_the_fallback() {
-        for read in [keys(&["a1", "b1"]), Err(Fault::Storage { node: 1, reason: "EIO".into() })] {
+        for read in [
+            keys(&["a1", "b1"]),
+            Err(Fault::Storage { node: NodeId::new(1).unwrap(), reason: "EIO".into() }),
+        ] {
             let check = renewed().await;
             let (disk, renewal) = renew(&check, 1, &["a", "c"]);
             renewal.await.unwrap();
-            let in_flight = check.0.lock().get((7, 1)).unwrap().slow_read.clone();
+            let in_flight = check.0.lock().get((LeaseId(7), 1)).unwrap().slow_read.clone();
             disk.send(read).unwrap();
             while in_flight.strong_count() > 0 {
                 tokio::task::yield_now().await;
             }
-            assert!(check.0.lock().get((7, 1)).is_none());
+            assert!(check.0.lock().get((LeaseId(7), 1)).is_none());
         }
     }
 
@@ -262,11 +272,11 @@ mod tests {
     fn entries_are_bounded_and_the_renewed_ones_stay() {
         let (mut entries, most) = (Entries::default(), GENERATION_BYTES.get() / OVERHEAD_BYTES + 1);
         for lease in 1..3 * most as u64 {
-            entries.insert((lease, 1), Vec::new());
-            assert!(lease == 1 || entries.get((0, 1)).is_some());
+            entries.insert((LeaseId(lease), 1), Vec::new());
+            assert!(lease == 1 || entries.get((LeaseId::NONE, 1)).is_some());
             if lease % 1_000 == 1 {
-                entries.remove((0, 1));
-                entries.insert((0, 1), Vec::new());
+                entries.remove((LeaseId::NONE, 1));
+                entries.insert((LeaseId::NONE, 1), Vec::new());
             }
         }
         assert!(entries.current.len() + entries.previous.len() <= 2 * most);

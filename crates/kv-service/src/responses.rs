@@ -19,6 +19,7 @@ use kv_state::{
     withheld::{rebuild, withhold},
 };
 use kv_types::{Fault, Outcome, Overload, Success, Withheld};
+use raft_core::NodeId;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -85,7 +86,7 @@ impl Settled {
     }
 
     /// Creates the result of a read whose response of `bytes` has found no memory.
-    pub(super) fn unread(node: u64, pending: Pending, bytes: usize) -> Self {
+    pub(super) fn unread(node: NodeId, pending: Pending, bytes: usize) -> Self {
         // From here on, the client's own task holds the request.
         let pending = Pending { caller: None, ..pending };
         let source = Some(Box::new(Source::Read(pending, bytes)));
@@ -113,7 +114,7 @@ impl Settled {
     }
 
     /// Replaces a charged response with what makes a native client retry, and frees its memory.
-    fn release(&mut self, node: u64) {
+    fn release(&mut self, node: NodeId) {
         if let Some(response) = response_of(&self.answer) {
             let withheld = withhold(node, response).filter(|_| self.source.is_some());
             let retry = Overload::BatchSize.at(node);

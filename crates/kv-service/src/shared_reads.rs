@@ -7,21 +7,21 @@ use std::{
     sync::Arc,
 };
 
-use kv_types::{Change, KeyRange, WatchRequest};
+use kv_types::{Change, KeyRange, Revision, WatchRequest};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// The ranges of a read, and whether it includes previous values.
 type Key = (Vec<KeyRange>, bool);
 /// Changes, and the revision up to which they are complete.
-type Page = Arc<(Vec<Change>, u64)>;
+type Page = Arc<(Vec<Change>, Revision)>;
 
 #[derive(Debug, Default)]
 pub(super) struct SharedReads(Mutex<HashMap<Key, Running>>);
 
 #[derive(Debug)]
 struct Running {
-    after: u64,
+    after: Revision,
     /// It may reach compacted history, to which only a watch with a pin of its own is entitled.
     is_pinned: bool,
     page: watch::Receiver<Option<Page>>,
@@ -38,7 +38,7 @@ pub(super) enum Turn<'a> {
 /// The end of a page. A watch copies it only once it has the memory.
 pub(super) struct SharedPage {
     page: Page,
-    after: u64,
+    after: Revision,
 }
 
 impl SharedPage {
@@ -48,7 +48,7 @@ impl SharedPage {
     }
 
     /// Returns the revision up to which the changes are complete.
-    pub(super) fn revision(&self) -> u64 {
+    pub(super) fn revision(&self) -> Revision {
         self.page.1
     }
 }
@@ -85,7 +85,7 @@ impl SharedReads {
 }
 
 impl Reading<'_> {
-    pub(super) fn share(self, changes: &[Change], revision: u64) {
+    pub(super) fn share(self, changes: &[Change], revision: Revision) {
         // The map has one receiver.
         if self.page.receiver_count() > 1 {
             self.page.send_replace(Some(Arc::new((changes.to_vec(), revision))));
@@ -113,7 +113,7 @@ mod tests {
             previous: false,
             wait_ms: 0,
         };
-        let (reads, requests) = (SharedReads::default(), [5, 6, 9, 4].map(request));
+        let (reads, requests) = (SharedReads::default(), [5, 6, 9, 4].map(Revision).map(request));
         let Turn::Read(Some(reading)) = reads.turn(&requests[0], true).await else {
             panic!("it is the first")
         };
@@ -126,11 +126,19 @@ mod tests {
         let [mut within, mut beyond] = [1, 2].map(|at| Box::pin(reads.turn(&requests[at], true)));
         assert!(poll!(&mut within).is_pending() && poll!(&mut beyond).is_pending());
         reading.share(
-            &[6, 7].map(|revision| Change { revision, key: "a".into(), now: None, previous: None }),
-            8,
+            &[6, 7].map(|revision| Change {
+                revision: Revision(revision),
+                key: "a".into(),
+                now: None,
+                previous: None,
+            }),
+            Revision(8),
         );
         let Turn::Shared(page) = within.await else { panic!("the page has its changes") };
-        assert!(matches!((page.changes(), page.revision()), ([Change { revision: 7, .. }], 8)));
+        assert!(matches!(
+            (page.changes(), page.revision()),
+            ([Change { revision: Revision(7), .. }], Revision(8))
+        ));
         assert!(matches!(beyond.await, Turn::Read(None)));
         assert!(reads.0.lock().is_empty());
     }

@@ -29,7 +29,7 @@ use kv_node::{
 use kv_replica::pipeline::WatchId;
 use kv_runtime::invariant;
 use kv_state::answer_bytes;
-use kv_types::{Change, Fault, KeyRange, Response, Threshold, WatchRequest};
+use kv_types::{Change, Fault, KeyRange, Response, Revision, Threshold, WatchRequest};
 use tokio::{
     task::{self, JoinSet, coop::poll_proceed},
     time::{Instant, Sleep, sleep},
@@ -71,11 +71,11 @@ pub struct Subscription<T> {
     /// The groups of `reads`.
     reading: Vec<(task::Id, Group)>,
     /// The least revision of the requested [`Update::Synced`].
-    sync_from: Option<u64>,
+    sync_from: Option<Revision>,
     /// The revision of that update, once no watch lags.
-    limit: Option<u64>,
+    limit: Option<Revision>,
     /// The highest revision that has been delivered.
-    delivered: u64,
+    delivered: Revision,
     sync_timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -84,7 +84,7 @@ struct Watch<T> {
     entry: WatchId,
     ranges: Arc<[KeyRange]>,
     /// The revision up to which it has got all events.
-    after: u64,
+    after: Revision,
     previous: bool,
     /// It gets an update even if there are no changes.
     must_report: bool,
@@ -98,7 +98,7 @@ pub(super) struct LongPoll {
     /// The login of a native connection can change between two requests.
     pub(super) ctx: Arc<RequestContext>,
     /// The position that the client knows.
-    pub(super) client_after: u64,
+    pub(super) client_after: Revision,
     /// The time from which it ends even without changes.
     pub(super) deadline: Instant,
 }
@@ -141,7 +141,7 @@ pub enum Update {
         /// The changes.
         changes: Vec<Change>,
         /// The revision up to which they are complete.
-        revision: u64,
+        revision: Revision,
         /// The memory to hold until they are sent.
         memory: Charge,
         /// The history that a long poll has held.
@@ -151,7 +151,7 @@ pub enum Update {
     /// A long poll also ends with a transient error, and is left for its owner to remove.
     Ended(Vec<i64>, Fault),
     /// The response to [`Subscription::sync`].
-    Synced(u64),
+    Synced(Revision),
 }
 
 impl<T> Subscription<T> {
@@ -171,7 +171,7 @@ impl<T> Subscription<T> {
             reading: Vec::new(),
             sync_from: None,
             limit: None,
-            delivered: 0,
+            delivered: Revision::ZERO,
             sync_timer: None,
         }
     }
@@ -184,7 +184,7 @@ impl<T> Subscription<T> {
         &mut self,
         id: i64,
         range: &KeyRange,
-        (after, is_resumed): (u64, bool),
+        (after, is_resumed): (Revision, bool),
         previous: bool,
         data: T,
     ) -> Result<(), Fault> {
@@ -281,7 +281,7 @@ impl<T> Subscription<T> {
     }
 
     /// Requests an [`Update::Synced`] at `revision` or later. An earlier request must have had its update.
-    pub const fn sync(&mut self, revision: u64) {
+    pub const fn sync(&mut self, revision: Revision) {
         self.sync_from = Some(revision);
     }
 
@@ -396,7 +396,7 @@ impl<T> Subscription<T> {
     }
 
     /// Completes the requested sync, unless a watch has yet to reach its revision.
-    fn try_sync(&mut self) -> Option<u64> {
+    fn try_sync(&mut self) -> Option<Revision> {
         let limit = self.limit?;
         if !self.watches.is_empty() && self.service.watchers.dispatched() < limit {
             return None;
@@ -475,7 +475,7 @@ impl<T> Subscription<T> {
     }
 
     /// Makes a group look for the changes after `revision`.
-    fn requeue(&mut self, group: &Group, revision: u64) {
+    fn requeue(&mut self, group: &Group, revision: Revision) {
         let hold = self.service.renew_hold(group.ctx(&self.ctx), group.hold.as_ref(), revision);
         self.due.extend(group.keys.iter().map(|&key| Due { key, hold: hold.clone() }));
     }

@@ -6,6 +6,7 @@ use kv_config::operations::OperationsConfig;
 use kv_replica::Usage;
 use kv_state::{CounterFloors, StateReader, access::Access, audit::AuditScope, jobs::Applied};
 use kv_telemetry::{Telemetry, jobs::FailingJobs};
+use kv_types::Revision;
 use raft_core::{Membership, NodeId, RoleChange, Term};
 use raft_rpc::ClusterId;
 use tokio::sync::watch;
@@ -187,14 +188,14 @@ impl NodeView {
 
     /// Returns the latest revision that this node has applied, or has learned from the leader by forwarding a read.
     #[must_use]
-    pub fn known_revision(&self) -> u64 {
+    pub fn known_revision(&self) -> Revision {
         let applied = self.applied();
         self.consensus.leader_state.position(&applied).map_or(applied.revision, |it| it.revision)
     }
 
     /// Like [`known_revision`](Self::known_revision), for the compaction revision.
     #[must_use]
-    pub fn known_oldest_revision(&self) -> u64 {
+    pub fn known_oldest_revision(&self) -> Revision {
         let applied = self.applied();
         let leader = self.consensus.leader_state.position(&applied);
         leader.map_or(applied.oldest_revision, |it| it.oldest_revision)
@@ -215,7 +216,7 @@ impl NodeView {
 
     /// Returns the latest known revision, and the users and roles of the same state. Authorize a client before disclosing them.
     #[must_use]
-    pub fn access(&self) -> (u64, Arc<Access>) {
+    pub fn access(&self) -> (Revision, Arc<Access>) {
         let (applied, access) = self.gate.access();
         match self.consensus.leader_state.position(&applied) {
             Some(leader) => (leader.revision, self.auth.live.now()),

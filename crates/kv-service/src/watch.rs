@@ -10,7 +10,7 @@ use kv_state::{
     validation,
 };
 use kv_telemetry::audit::ResponseRecord;
-use kv_types::{Change, Fault, Overload, Response, Success, WatchRequest};
+use kv_types::{Change, Fault, Overload, Response, Revision, Success, WatchRequest};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Charge, MemoryUse, Operation, RequestContext, Service, shared_reads::Turn};
@@ -128,7 +128,10 @@ impl Service {
 
     /// Returns the changes for a request and the revision up to which they are complete, unless they are not in memory, or would
     /// take too long to find there.
-    pub(super) fn changes_in_memory(&self, request: &WatchRequest) -> Option<(Vec<Change>, u64)> {
+    pub(super) fn changes_in_memory(
+        &self,
+        request: &WatchRequest,
+    ) -> Option<(Vec<Change>, Revision)> {
         // Otherwise the read reports that the node is still recovering its data.
         self.dispatcher.consensus.is_recovered().then(|| self.state.changes_in_memory(request))?
     }
@@ -138,13 +141,13 @@ impl Service {
         &self,
         ctx: &RequestContext,
         old: Option<&Hold>,
-        position: u64,
+        position: Revision,
     ) -> Option<Hold> {
         self.holds.renew(ctx.client_id(), old, position)
     }
 
     /// Returns whether a request without changes may wait. If not, its client needs the new position to resume at another node.
-    pub(super) fn may_wait(&self, client_after: u64) -> bool {
+    pub(super) fn may_wait(&self, client_after: Revision) -> bool {
         !self.watchers.is_compacted(client_after) && !self.local.lifecycle.is_winding_down()
     }
 
@@ -256,7 +259,7 @@ impl Service {
 type Charged = Result<(Response, Charge), usize>;
 
 /// Charges for events from the cache, which may evict them before they are sent.
-pub(super) fn charged(payer: &Payer, changes: Vec<Change>, revision: u64) -> Charged {
+pub(super) fn charged(payer: &Payer, changes: Vec<Change>, revision: Revision) -> Charged {
     let response = Response::Changes { revision, changes };
     let bytes = memory_bytes(&response);
     payer.try_charge(bytes).map(|charge| (response, charge)).ok_or(bytes)

@@ -5,7 +5,7 @@
 //! their records again; the consumer recognizes them by [`AppliedCommand::index`].
 
 use bytes::Bytes;
-use kv_types::{AccessChange, KeyRange};
+use kv_types::{AccessChange, KeyRange, LeaseId, Revision};
 
 use crate::command::Origin;
 
@@ -37,7 +37,7 @@ pub struct AppliedCommand {
     /// The requested action.
     pub action: Action,
     /// The revision that the command created, if any.
-    pub revision: Option<u64>,
+    pub revision: Option<Revision>,
     /// The result.
     pub outcome: AuditOutcome,
 }
@@ -79,5 +79,5 @@ pub struct WriteSummary {
     /// The number of deleted keys, including those that are not listed.
     pub deleted_count: u64,
     /// The lease that was granted, revoked or has expired, or else the first one that a stored key is attached to.
-    pub lease: Option<u64>,
+    pub lease: Option<LeaseId>,
 }

@@ -46,7 +46,7 @@ impl CounterFloors {
 
 #[cfg(test)]
 mod tests {
-    use kv_types::IncarnationId;
+    use kv_types::{IncarnationId, Revision};
 
     use super::*;
 
@@ -57,7 +57,7 @@ mod tests {
                 id: IncarnationId(1),
                 origin: IncarnationOrigin::Import,
                 parent: IncarnationId::default(),
-                parent_revision: 0,
+                parent_revision: Revision::ZERO,
                 base: Incarnation::base_after(0, Duration::from_secs(seconds), 7),
             })
             .term

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use kv_types::Revision;
 use raft_core::{Entry, LogIndex, LogPos};
 
 use crate::level::Level;
@@ -64,7 +65,7 @@ pub struct Applied {
     /// The last index that has been flushed. A restart replays the log after it.
     pub durable: LogIndex,
     /// The store's revision.
-    pub revision: u64,
+    pub revision: Revision,
     /// The hash over everything applied; equal on all nodes at equal `index`.
     pub state_hash: u64,
     /// Cluster time in milliseconds.
@@ -72,7 +73,7 @@ pub struct Applied {
     /// The number of open sessions.
     pub sessions: u64,
     /// The oldest revision that can be read.
-    pub oldest_revision: u64,
+    pub oldest_revision: Revision,
     /// The feature level that applies from the next entry on.
     pub level: Level,
     /// The time of the state in the latest backup, in milliseconds since the Unix epoch; 0 if none was recorded.

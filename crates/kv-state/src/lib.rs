@@ -53,7 +53,7 @@ pub use model::{
     live_store::{LiveStore, StoreHome},
     partitions::{DATA, partitions},
     session::{EVICTED, IDLE_MAX_MS, OUTSTANDING_MAX, SESSIONS_MAX},
-    state::{FIRST_REVISION, level_of},
+    state::level_of,
 };
 pub use read::{
     cost::{Budget, Footprint},

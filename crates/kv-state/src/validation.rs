@@ -5,9 +5,10 @@
 
 use kv_types::{
     AccessChange, AdminRequest, BackupRequest, Check, CompareKeys, Condition, Fault, GetRequest,
-    Import, KeyRange, LEASE_FENCE, NESTING_MAX, RangeRequest, Request, STAMPS_MAX, WatchRequest,
-    WriteOperation, WriteRequest,
+    Import, KeyRange, LEASE_FENCE, LeaseId, NESTING_MAX, RangeRequest, Request, Revision,
+    STAMPS_MAX, WatchRequest, WriteOperation, WriteRequest,
 };
+use raft_core::NodeId;
 
 use crate::{
     command::{
@@ -24,7 +25,7 @@ use crate::{
 ///
 /// # Errors
 /// [`Fault::TooLarge`] or [`Fault::BadInput`], attributed to `node`.
-pub fn check(limits: &Limits, node: u64, request: &Request) -> Result<(), Fault> {
+pub fn check(limits: &Limits, node: NodeId, request: &Request) -> Result<(), Fault> {
     match request {
         Request::Write(write) => check_write(limits, node, write),
         Request::Get(get) => check_get(node, get),
@@ -43,7 +44,11 @@ pub fn check(limits: &Limits, node: u64, request: &Request) -> Result<(), Fault>
     }
 }
 
-pub(crate) fn check_write(limits: &Limits, node: u64, request: &WriteRequest) -> Result<(), Fault> {
+pub(crate) fn check_write(
+    limits: &Limits,
+    node: NodeId,
+    request: &WriteRequest,
+) -> Result<(), Fault> {
     let registers = matches!(request.operation, WriteOperation::RegisterSession);
     match request.tag {
         Some(_) if registers => {
@@ -79,7 +84,9 @@ pub(crate) fn check_write(limits: &Limits, node: u64, request: &WriteRequest) ->
         }
         WriteOperation::GrantLease { ttl_ms } => kv_types::ttl::check_ttl(*ttl_ms),
         WriteOperation::Ordered(transaction) => limits.check_txn(node, Txn::Ordered(transaction)),
-        WriteOperation::GrantLeaseAs { lease: 0, .. } => bad("leases are numbered from 1"),
+        WriteOperation::GrantLeaseAs { lease: LeaseId::NONE, .. } => {
+            bad("leases are numbered from 1")
+        }
         WriteOperation::GrantLeaseAs { lease: LEASE_FENCE, .. }
         | WriteOperation::RevokeLease { lease: LEASE_FENCE } => bad("that lease id is reserved"),
         WriteOperation::GrantLeaseAs { ttl_ms: TTL_MS_MIN..=LONG_TTL_MS_MAX, .. } => Ok(()),
@@ -87,7 +94,11 @@ pub(crate) fn check_write(limits: &Limits, node: u64, request: &WriteRequest) ->
         WriteOperation::Import(import) => limits.check_import(node, import),
         WriteOperation::RevokeLease { .. } => Ok(()),
         WriteOperation::Compact { revision } => check_revision(Some(*revision)),
-        WriteOperation::RaiseRevision { revision: 1..=REVISION_RAISED_MAX } => Ok(()),
+        WriteOperation::RaiseRevision { revision }
+            if (Revision::FIRST..=REVISION_RAISED_MAX).contains(revision) =>
+        {
+            Ok(())
+        }
         // The caller has already hashed the secrets.
         WriteOperation::Access(change) => {
             if let AccessChange::Restore { .. } = change {
@@ -101,12 +112,12 @@ pub(crate) fn check_write(limits: &Limits, node: u64, request: &WriteRequest) ->
     }
 }
 
-pub(crate) fn check_get(node: u64, request: &GetRequest) -> Result<(), Fault> {
+pub(crate) fn check_get(node: NodeId, request: &GetRequest) -> Result<(), Fault> {
     check_key(node, &request.key)?;
     check_revision(request.revision)
 }
 
-pub(crate) fn check_range(node: u64, request: &RangeRequest) -> Result<(), Fault> {
+pub(crate) fn check_range(node: NodeId, request: &RangeRequest) -> Result<(), Fault> {
     check_key_range(node, &request.range)?;
     check_revision(request.revision)
 }
@@ -115,7 +126,7 @@ pub(crate) fn check_range(node: u64, request: &RangeRequest) -> Result<(), Fault
 ///
 /// # Errors
 /// As [`check`].
-pub fn check_watch(node: u64, request: &WatchRequest) -> Result<(), Fault> {
+pub fn check_watch(node: NodeId, request: &WatchRequest) -> Result<(), Fault> {
     if request.ranges.is_empty() {
         return bad("a watcher has at least one range");
     }
@@ -123,19 +134,19 @@ pub fn check_watch(node: u64, request: &WatchRequest) -> Result<(), Fault> {
 }
 
 impl Limits {
-    fn check_put(&self, node: u64, put: PutOp<'_>) -> Result<(), Fault> {
+    fn check_put(&self, node: NodeId, put: PutOp<'_>) -> Result<(), Fault> {
         check_key(node, put.key)?;
         self.check_value(node, put.value.len())?;
         if put.keep_value && !put.value.is_empty() {
             return bad("a value is given and the old one is kept");
         }
-        if put.keep_lease && put.lease > 0 {
+        if put.keep_lease && put.lease != LeaseId::NONE {
             return bad("a lease is given and the old one is kept");
         }
         Ok(())
     }
 
-    fn check_count(&self, node: u64, operations: usize) -> Result<(), Fault> {
+    fn check_count(&self, node: NodeId, operations: usize) -> Result<(), Fault> {
         let limit = self.operations;
         if operations <= limit {
             return Ok(());
@@ -145,7 +156,7 @@ impl Limits {
         ))
     }
 
-    fn check_size(&self, node: u64, what: &str, bytes: usize) -> Result<(), Fault> {
+    fn check_size(&self, node: NodeId, what: &str, bytes: usize) -> Result<(), Fault> {
         let limit = self.transaction_bytes;
         if bytes <= limit {
             return Ok(());
@@ -153,7 +164,7 @@ impl Limits {
         Err(too_large(node, what, bytes, limit, "limits.transaction"))
     }
 
-    fn check_import(&self, node: u64, import: &Import) -> Result<(), Fault> {
+    fn check_import(&self, node: NodeId, import: &Import) -> Result<(), Fault> {
         let mut bytes = 0;
         for change in &import.changes {
             check_key(node, &change.key)?;
@@ -163,7 +174,7 @@ impl Limits {
         self.check_size(node, "import", bytes)
     }
 
-    fn check_txn(&self, node: u64, txn: Txn<'_>) -> Result<(), Fault> {
+    fn check_txn(&self, node: NodeId, txn: Txn<'_>) -> Result<(), Fault> {
         match txn {
             Txn::Snapshot(txn) => check_depth(txn.depth())?,
             // A read-only transaction is never logged, and release 0.3.0 accepted deeper ones from etcd clients.
@@ -185,7 +196,7 @@ impl Limits {
     }
 
     /// Returns the bytes that count towards the size of the transaction.
-    fn check_part(&self, node: u64, part: Part<'_>, mode: Mode) -> Result<usize, Fault> {
+    fn check_part(&self, node: NodeId, part: Part<'_>, mode: Mode) -> Result<usize, Fault> {
         match part {
             Part::Compare(compare) => {
                 match &compare.keys {
@@ -212,14 +223,14 @@ impl Limits {
         }
     }
 
-    fn check_value(&self, node: u64, size: usize) -> Result<(), Fault> {
+    fn check_value(&self, node: NodeId, size: usize) -> Result<(), Fault> {
         if size > self.value_bytes {
             return Err(too_large(node, "value", size, self.value_bytes, "limits.value"));
         }
         Ok(())
     }
 
-    fn check_condition(&self, node: u64, condition: &Condition) -> Result<(), Fault> {
+    fn check_condition(&self, node: NodeId, condition: &Condition) -> Result<(), Fault> {
         match condition {
             Condition::Value(value) => self.check_value(node, value.len()),
             Condition::Revision(revision) => check_revision(Some(*revision)),
@@ -228,7 +239,7 @@ impl Limits {
     }
 }
 
-fn check_key(node: u64, key: &[u8]) -> Result<(), Fault> {
+fn check_key(node: NodeId, key: &[u8]) -> Result<(), Fault> {
     if key.is_empty() {
         return bad("a key has at least one byte");
     }
@@ -239,7 +250,7 @@ fn check_key(node: u64, key: &[u8]) -> Result<(), Fault> {
 }
 
 /// Checks the bounds of a range. Unlike keys, they may be empty, or one byte longer to name the successor of any key.
-fn check_key_range(node: u64, range: &KeyRange) -> Result<(), Fault> {
+fn check_key_range(node: NodeId, range: &KeyRange) -> Result<(), Fault> {
     for bound in [Some(&range.start), range.end.as_ref()].into_iter().flatten() {
         if bound.len() > KEY_BYTES_MAX + 1 {
             return Err(too_large(node, "key", bound.len(), KEY_BYTES_MAX, "fixed"));
@@ -255,9 +266,9 @@ fn check_depth(depth: u32) -> Result<(), Fault> {
     bad(&format!("transactions are nested {depth} levels deep, limit is {NESTING_MAX}"))
 }
 
-fn check_revision(revision: Option<u64>) -> Result<(), Fault> {
+fn check_revision(revision: Option<Revision>) -> Result<(), Fault> {
     match revision {
-        Some(0) => bad("revisions start at 1"),
+        Some(Revision::ZERO) => bad("revisions start at 1"),
         Some(_) | None => Ok(()),
     }
 }
@@ -266,7 +277,7 @@ fn bad(reason: &str) -> Result<(), Fault> {
     Err(Fault::BadInput { reason: reason.to_owned() })
 }
 
-fn too_large(node: u64, what: &str, size: usize, limit: usize, setting: &str) -> Fault {
+fn too_large(node: NodeId, what: &str, size: usize, limit: usize, setting: &str) -> Fault {
     Fault::TooLarge {
         node,
         what: what.to_owned(),
@@ -282,7 +293,7 @@ mod tests {
 
     use bytes::Bytes;
     use kv_types::{
-        Consistency, Nested, OrderedOperation, OrderedTransaction, Projection, SessionTag,
+        Consistency, LeaseId, Nested, OrderedOperation, OrderedTransaction, Projection, SessionTag,
         Transaction, TransactionOperation,
     };
 
@@ -303,16 +314,21 @@ mod tests {
     #[test]
     fn key_and_value_limits_are_exact() {
         let limits = Limits::default();
-        assert_eq!(check(&limits, 2, &put(KEY_BYTES_MAX, 1 << 20)), Ok(()), "the largest");
-        let error = check(&limits, 2, &put(1, (1 << 20) + 1)).unwrap_err();
+        assert_eq!(
+            check(&limits, NodeId::new(2).unwrap(), &put(KEY_BYTES_MAX, 1 << 20)),
+            Ok(()),
+            "the largest"
+        );
+        let error = check(&limits, NodeId::new(2).unwrap(), &put(1, (1 << 20) + 1)).unwrap_err();
         assert_eq!(
             error.to_string(),
             "value is 1048577 bytes, limit is 1048576 (limits.value on node 2)",
             "a value"
         );
-        let error = check(&limits, 2, &put(KEY_BYTES_MAX + 1, 0)).unwrap_err();
+        let error =
+            check(&limits, NodeId::new(2).unwrap(), &put(KEY_BYTES_MAX + 1, 0)).unwrap_err();
         assert!(error.to_string().starts_with("key is 4097 bytes, limit is 4096"), "{error}");
-        assert!(check(&limits, 2, &put(0, 0)).is_err(), "an empty key");
+        assert!(check(&limits, NodeId::new(2).unwrap(), &put(0, 0)).is_err(), "an empty key");
     }
 
     #[test]
@@ -322,13 +338,17 @@ mod tests {
             let put = |key: &&'static str| TransactionOperation::Put {
                 key: Bytes::from_static(key.as_bytes()),
                 value: Bytes::from_static(b"v"),
-                lease: 0,
+                lease: LeaseId::NONE,
                 return_previous: false,
             };
             let then = keys.iter().map(put).collect();
             let operation =
                 WriteOperation::Transaction(Transaction { then, ..Transaction::default() });
-            check(&limits, 2, &Request::Write(WriteRequest { tag: None, operation }))
+            check(
+                &limits,
+                NodeId::new(2).unwrap(),
+                &Request::Write(WriteRequest { tag: None, operation }),
+            )
         };
         assert_eq!(check(&["a", "bb"]), Ok(()));
         let error = check(&["aa", "bb"]).unwrap_err().to_string();
@@ -339,8 +359,13 @@ mod tests {
 
     #[test]
     fn deep_nesting_names_the_limit() {
-        let check =
-            |operation| check_write(&Limits::default(), 1, &WriteRequest { tag: None, operation });
+        let check = |operation| {
+            check_write(
+                &Limits::default(),
+                NodeId::new(1).unwrap(),
+                &WriteRequest { tag: None, operation },
+            )
+        };
         let plain = |depth| {
             WriteOperation::Transaction((1..depth).fold(Transaction::default(), |inner, _| {
                 let otherwise = vec![TransactionOperation::Transaction(Nested::new(inner))];
@@ -382,7 +407,7 @@ mod tests {
             limit: None,
             reverse: false,
             projection: Projection::Count,
-            revision: Some(0),
+            revision: Some(Revision::ZERO),
             consistency: Consistency::Linearizable,
         };
         for request in [
@@ -392,9 +417,13 @@ mod tests {
             tagged(1, 1, 1, WriteOperation::RegisterSession),
             Request::Range(range),
         ] {
-            let error = check(&limits, 1, &request).unwrap_err();
+            let error = check(&limits, NodeId::new(1).unwrap(), &request).unwrap_err();
             assert_matches!(error, Fault::BadInput { .. }, "{request:?}: {error}");
         }
-        assert_eq!(check(&limits, 1, &tagged(1, 1, 1, delete())), Ok(()), "a sensible one");
+        assert_eq!(
+            check(&limits, NodeId::new(1).unwrap(), &tagged(1, 1, 1, delete())),
+            Ok(()),
+            "a sensible one"
+        );
     }
 }

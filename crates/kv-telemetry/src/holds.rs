@@ -10,7 +10,7 @@
 //! enough, which the node measures first.
 
 use kv_replica::{Usage, WARN_PERCENT};
-use kv_types::{BackupStatus, Growing};
+use kv_types::{BackupStatus, Growing, Revision};
 
 /// Leaves room to free the history before writes are rejected.
 const RELEASE_PERCENT: u64 = 90;
@@ -54,20 +54,20 @@ impl Holds<'_> {
 
     /// Returns the position up to which holds exceed the budget, and must be given up.
     #[must_use]
-    pub fn over_budget(&self) -> Option<u64> {
+    pub fn over_budget(&self) -> Option<Revision> {
         self.beyond(self.budget).map(|it| it.position).max()
     }
 
     /// Returns the position up to which holds may be given up for lack of space.
     #[must_use]
-    pub fn expendable(&self) -> Option<u64> {
+    pub fn expendable(&self) -> Option<Revision> {
         let is_short = self.lacks_quota() || self.lacks_disk();
         self.beyond(0).map(|it| it.position).max().filter(|_| is_short)
     }
 
     /// Returns the revision from which backups keep the history, whatever is compacted.
     #[must_use]
-    pub fn kept_from(&self) -> Option<u64> {
+    pub fn kept_from(&self) -> Option<Revision> {
         self.backups.iter().filter(|it| it.is_holding).map(|it| it.position).min()
     }
 
@@ -104,10 +104,10 @@ mod tests {
                 ..BackupStatus::default()
             })
         };
-        let backups = &[backup(7, held_bytes), backup(9, 0)];
+        let backups = &[backup(Revision(7), held_bytes), backup(Revision(9), 0)];
         let (usage, free) = (Usage::new(used, 100), Some(free));
         let holds = Holds { backups, budget: 1_000, usage, free, reserve: 10 };
-        (holds.problem().is_some(), holds.over_budget().or(holds.expendable()))
+        (holds.problem().is_some(), holds.over_budget().or(holds.expendable()).map(|it| it.0))
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::{fmt::Write as _, sync::Arc};
 
+use kv_types::Revision;
 use raft_rpc::Connector;
 use serde_json::{Value, json};
 
@@ -51,9 +52,9 @@ impl Visitor {
     }
 
     /// Returns the revision of the write.
-    pub async fn put(&self, key: &str, seen: u64, value: &[u8]) -> u64 {
+    pub async fn put(&self, key: &str, seen: Revision, value: &[u8]) -> Revision {
         let written = self.json(&format!("PUT /api/key?key={key}&revision={seen}"), value).await;
-        written["revision"].as_u64().unwrap()
+        Revision(written["revision"].as_u64().unwrap())
     }
 
     /// Follows `next` to the end. Returns the items in the field `list`, and the number of pages.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use etcd_wire::client::CallError;
-use kv_types::Fault;
+use kv_types::{Fault, LeaseId};
 
 const LIMITED: &str = "the limit `";
 
@@ -57,13 +57,13 @@ pub enum Op<'a> {
     /// Waits for the first changes in the history of a key.
     Watch(&'a str),
     Grant {
-        lease: u64,
+        lease: LeaseId,
         seconds: u64,
     },
-    KeepAlive(u64),
-    Revoke(u64),
+    KeepAlive(LeaseId),
+    Revoke(LeaseId),
     Leases,
-    LeaseKeys(u64),
+    LeaseKeys(LeaseId),
     AddRole(&'a str),
     Login {
         user: &'a str,

@@ -10,8 +10,8 @@ use etcd_wire::{
 };
 use kv_types::{
     self as native, AccessChange, AdminRequest, AdminResponse, Check, CompareKeys, Condition,
-    Consistency, Growing, KeyRange, Login, Projection, Relation, Request, Response, TimedRequest,
-    TransactionOperation, WriteOperation, WriteRequest,
+    Consistency, Growing, KeyRange, LeaseId, Login, Projection, Relation, Request, Response,
+    Revision, TimedRequest, TransactionOperation, WriteOperation, WriteRequest,
 };
 use raft_rpc::{ConnectOptions, Connector, NativeClient, call_within, connect_client};
 use serde::de::DeserializeOwned;
@@ -116,7 +116,7 @@ impl Session {
     }
 
     /// Writes a key that is attached to `lease`, or to none for 0. Returns the revision.
-    pub async fn put(&self, key: &str, lease: u64) -> u64 {
+    pub async fn put(&self, key: &str, lease: LeaseId) -> Revision {
         let transaction = native::Transaction {
             when: vec![],
             then: vec![native_put(key, lease)],
@@ -166,11 +166,11 @@ impl Session {
                     TransactionOperation::Delete { key: bytes(delete), return_previous: false };
                 write(WriteOperation::Transaction(native::Transaction {
                     when: vec![native::Compare { keys, check: Check::Version(Relation::Equal, 0) }],
-                    then: vec![native_put(put, 0), delete],
+                    then: vec![native_put(put, LeaseId::NONE), delete],
                     otherwise: vec![],
                 }))
             }
-            Op::Watch(key) => native_watch(key, 1),
+            Op::Watch(key) => native_watch(key, Revision(1)),
             Op::Grant { lease, seconds } => {
                 write(WriteOperation::GrantLeaseAs { lease, ttl_ms: seconds * 1_000 })
             }
@@ -207,7 +207,7 @@ impl Session {
             range_end,
             ..Default::default()
         };
-        let lease = |lease: u64| etcd::LeaseRequest { id: lease.cast_signed() };
+        let lease = |lease: LeaseId| etcd::LeaseRequest { id: lease.0.cast_signed() };
         match op {
             Op::Get(key) | Op::Range(key) => {
                 let range_end = if let Op::Get(_) = op { Bytes::new() } else { end(key) };
@@ -243,10 +243,12 @@ impl Session {
             }
             Op::Watch(key) => {
                 let is_last = |it: &WatchResponse| it.canceled || !it.events.is_empty();
-                watched(self.stream((WATCH, "watch"), &etcd_watch(key, 1), is_last).await?)
+                watched(
+                    self.stream((WATCH, "watch"), &etcd_watch(key, Revision(1)), is_last).await?,
+                )
             }
             Op::Grant { lease, seconds } => {
-                let (id, ttl) = (lease.cast_signed(), seconds.cast_signed());
+                let (id, ttl) = (lease.0.cast_signed(), seconds.cast_signed());
                 let method = ("etcdserverpb.Lease/LeaseGrant", "lease/grant");
                 self.ack(method, &etcd::LeaseGrantRequest { id, ttl }).await
             }
@@ -262,11 +264,11 @@ impl Session {
                 let method = ("etcdserverpb.Lease/LeaseLeases", "lease/leases");
                 let response: etcd::LeaseLeasesResponse =
                     self.unary(method, &etcd::Nothing::default()).await?;
-                Ok(ids(response.leases.iter().map(|it| it.id.cast_unsigned())))
+                Ok(ids(response.leases.iter().map(|it| LeaseId(it.id.cast_unsigned()))))
             }
             Op::LeaseKeys(id) => {
                 let method = ("etcdserverpb.Lease/LeaseTimeToLive", "lease/timetolive");
-                let request = etcd::LeaseTimeToLiveRequest { id: id.cast_signed(), keys: true };
+                let request = etcd::LeaseTimeToLiveRequest { id: id.0.cast_signed(), keys: true };
                 Ok(texts(self.unary::<etcd::LeaseTimeToLiveResponse>(method, &request).await?.keys))
             }
             Op::AddRole(role) => {
@@ -364,13 +366,13 @@ trait Message: prost::Message + serde::Serialize {}
 
 impl<T: prost::Message + serde::Serialize> Message for T {}
 
-pub fn native_watch(key: &str, after: u64) -> Request {
+pub fn native_watch(key: &str, after: Revision) -> Request {
     let (ranges, wait_ms) = (vec![native::only(&bytes(key))], u32::MAX);
     Request::Watch(native::WatchRequest { ranges, after, previous: false, wait_ms })
 }
 
-pub fn etcd_watch(key: &str, after: u64) -> etcd::WatchRequest {
-    let start_revision = after.cast_signed() + 1;
+pub fn etcd_watch(key: &str, after: Revision) -> etcd::WatchRequest {
+    let start_revision = after.0.cast_signed() + 1;
     let create = etcd::WatchCreateRequest { key: bytes(key), start_revision, ..Default::default() };
     etcd::WatchRequest { request: Some(etcd::Watching::Create(create)) }
 }
@@ -383,17 +385,17 @@ pub fn watched(response: WatchResponse) -> Outcome {
     }
 }
 
-fn ids(leases: impl IntoIterator<Item = u64>) -> Vec<String> {
+fn ids(leases: impl IntoIterator<Item = LeaseId>) -> Vec<String> {
     let mut leases = Vec::from_iter(leases);
     leases.sort_unstable();
-    leases.iter().map(u64::to_string).collect()
+    leases.iter().map(LeaseId::to_string).collect()
 }
 
 const fn write(operation: WriteOperation) -> Request {
     Request::Write(WriteRequest { tag: None, operation })
 }
 
-fn native_put(key: &str, lease: u64) -> TransactionOperation {
+fn native_put(key: &str, lease: LeaseId) -> TransactionOperation {
     TransactionOperation::Put { key: bytes(key), value: value(1), lease, return_previous: false }
 }
 

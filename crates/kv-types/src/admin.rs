@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AccessBackup, AccessReport, BackupRequest, Backups, Growing, Inspection, KeyValue, Limit,
-    MemberStatus, SpacePage, SpaceRequest, WireStamp,
+    AccessBackup, AccessReport, BackupRequest, Backups, Growing, Inspection, KeyValue, LeaseId,
+    Limit, MemberStatus, Revision, SpacePage, SpaceRequest, WireStamp,
 };
 
 /// An administrative request.
@@ -32,7 +32,7 @@ pub enum AdminRequest {
     KeepAlive {
         /// The lease ids.
         #[serde(deserialize_with = "crate::decode_budget::counted")]
-        leases: Vec<u64>,
+        leases: Vec<LeaseId>,
     },
     /// Lists the leases.
     Leases,
@@ -63,14 +63,14 @@ pub enum AdminRequest {
     /// Like `Leases`, but lists only one lease, if it exists.
     Lease {
         /// The lease id.
-        lease: u64,
+        lease: LeaseId,
     },
     /// Looks up the time and the author of revisions.
     Stamps {
         /// At most [`STAMPS_MAX`](crate::STAMPS_MAX) revisions, each with a key that it changed and that the client may read. A
         /// client that may read all keys can leave the key empty.
         #[serde(deserialize_with = "crate::decode_budget::counted")]
-        changes: Vec<(u64, Bytes)>,
+        changes: Vec<(Revision, Bytes)>,
     },
     /// Looks up the revision that the store was at, at a time.
     RevisionAt {
@@ -176,7 +176,7 @@ pub enum AdminResponse {
     /// The current members, or the members after a completed change.
     Members {
         /// The store's revision at the time of the lookup.
-        revision: u64,
+        revision: Revision,
         /// The members, sorted by id.
         members: Vec<MemberStatus>,
     },
@@ -212,7 +212,7 @@ pub enum AdminResponse {
     /// The revision at a time.
     RevisionAt {
         /// The revision; `None` if the history does not reach back that far.
-        revision: Option<u64>,
+        revision: Option<Revision>,
         /// The earliest time that has a revision; 0 if none has, or if all have.
         oldest_unix_ms: u64,
     },
@@ -230,23 +230,23 @@ pub enum Listed {
     /// One lease.
     Lease {
         /// The store's revision.
-        revision: u64,
+        revision: Revision,
         /// Its keys, if they were requested; `None` if the lease does not exist.
         keys: Option<Vec<Bytes>>,
     },
     /// All leases.
     LeaseIds {
         /// The store's revision.
-        revision: u64,
+        revision: Revision,
         /// Their ids, sorted.
-        ids: Vec<u64>,
+        ids: Vec<LeaseId>,
     },
     /// The leases that some revisions have created.
     CreatedLeases {
         /// The revision up to which they are complete.
-        upto: u64,
+        upto: Revision,
         /// Their ids, with their TTLs in milliseconds.
-        ttls_ms: Vec<(u64, u64)>,
+        ttls_ms: Vec<(LeaseId, u64)>,
     },
     /// The limits, with the usage of each counted prefix.
     Limits(Vec<(Limit, Option<u64>)>),
@@ -256,7 +256,7 @@ pub enum Listed {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LeaseStatus {
     /// The lease id.
-    pub lease: u64,
+    pub lease: LeaseId,
     /// The granted TTL in milliseconds.
     pub ttl_ms: u64,
     /// The remaining TTL in milliseconds.

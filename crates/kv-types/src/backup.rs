@@ -4,7 +4,7 @@ use std::{fmt, ops::Range, str::FromStr, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Growing, RangeRequest, WatchRequest};
+use crate::{Growing, RangeRequest, Revision, WatchRequest};
 
 /// The maximum number of backups that a cluster keeps on record.
 pub const BACKUPS_MAX: usize = 32;
@@ -42,14 +42,14 @@ pub enum BackupChange {
     /// Gives up holds. Their backups stay on record.
     Release {
         /// The highest position that is affected.
-        upto: u64,
+        upto: Revision,
     },
     /// Starts an incarnation. A restore is refused if the store has keys, or has reached `revision`.
     Begin {
         /// The new incarnation.
         incarnation: Incarnation,
         /// Its first revision. Everything before it counts as compacted. An import keeps its revisions, and ignores this.
-        revision: u64,
+        revision: Revision,
     },
 }
 
@@ -87,7 +87,7 @@ pub struct BackupReport {
     /// How it runs.
     pub mode: BackupMode,
     /// The oldest revision that it still needs; 0 leaves the position unchanged.
-    pub position: u64,
+    pub position: Revision,
     /// The time of the latest state that it can restore, in milliseconds since the Unix epoch; 0 leaves that unchanged.
     pub until_ms: u64,
     /// A number that rises with each gap; 0 if it is not known.
@@ -104,7 +104,7 @@ pub struct BackupStatus {
     /// How it runs.
     pub mode: BackupMode,
     /// The oldest revision that it needs; 0 if it has never said.
-    pub position: u64,
+    pub position: Revision,
     /// Whether the history from `position` on is kept, even if it is compacted.
     pub is_holding: bool,
     /// An estimate of the data that was written between `position` and the compaction revision; 0 if that is not later.
@@ -129,8 +129,8 @@ impl BackupStatus {
 
     /// Returns whether the cluster has given up the history that this backup needs.
     #[must_use]
-    pub const fn has_lost_hold(&self) -> bool {
-        self.position > 0 && !self.is_holding
+    pub fn has_lost_hold(&self) -> bool {
+        self.position > Revision::ZERO && !self.is_holding
     }
 }
 
@@ -180,7 +180,7 @@ pub struct Incarnation {
     /// The incarnation whose data it started with.
     pub parent: IncarnationId,
     /// The revision of that data; 0 for an import.
-    pub parent_revision: u64,
+    pub parent_revision: Revision,
     /// Its lease ids and auth revisions count from this number, which is above those of earlier incarnations.
     pub base: u64,
 }

@@ -4,23 +4,23 @@ use std::{io, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use crate::Change;
+use crate::{Change, LeaseId, Revision};
 
 /// The id of a lease without keys that suspends the expiry of all others, so that imported leases outlive the import until their
 /// owners connect. Granting it requires the `admin` permission. The first write to a key that is not an import ends it.
-pub const LEASE_HOLD: u64 = 0xFFFF_FFFF_686F_6C64;
+pub const LEASE_HOLD: LeaseId = LeaseId(0xFFFF_FFFF_686F_6C64);
 
 /// The id of a lease without keys that a takeover or a recovery grants. While it exists, no older lease can be renewed. Clients can
 /// neither list, grant nor revoke it.
-pub const LEASE_FENCE: u64 = 0xFFFF_FFFF_6665_6E63;
+pub const LEASE_FENCE: LeaseId = LeaseId(0xFFFF_FFFF_6665_6E63);
 
 /// The history and the leases of another store.
 pub trait ChangeLog: Send + Sync {
     /// Returns the compaction revision. The store is at this revision if it has no later change.
-    fn oldest(&self) -> u64;
+    fn oldest(&self) -> Revision;
 
     /// Returns the id and the TTL of each lease.
-    fn leases(&self) -> &[(u64, Duration)];
+    fn leases(&self) -> &[(LeaseId, Duration)];
 
     /// Passes the changes of each revision to `take`, oldest first and sorted by key. Blocks on the disk.
     ///
@@ -36,7 +36,7 @@ pub trait ChangeLog: Send + Sync {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EtcdImport {
     /// The revision of the database.
-    pub revision: u64,
+    pub revision: Revision,
     /// A hash of its history, leases, users and roles.
     pub hash: String,
     /// The progress of the import.

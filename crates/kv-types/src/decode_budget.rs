@@ -81,7 +81,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for Counted<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Change, Import, Transaction, TransactionOperation};
+    use crate::{Change, Import, Revision, Transaction, TransactionOperation};
 
     #[test]
     fn operations_of_a_frame_are_limited_whatever_its_length() {
@@ -100,7 +100,8 @@ mod tests {
     #[test]
     fn other_items_are_limited_by_the_length_of_their_frame() {
         let fits = |key: &'static str| {
-            let change = Change { revision: 2, key: key.into(), now: None, previous: None };
+            let change =
+                Change { revision: Revision(2), key: key.into(), now: None, previous: None };
             let import = Import { changes: vec![change; 2 * ITEMS], ..Import::default() };
             let frame = postcard::to_vec(&import).unwrap();
             read_frame(frame.len(), || postcard::from_bytes::<Import>(&frame)).is_ok()

@@ -1,8 +1,9 @@
 //! [`Fault`]: the reason why a request has failed.
 
+use raft_core::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::{Exceeded, Overload};
+use crate::{Exceeded, LeaseId, Overload, Revision};
 
 /// The error that a node returns instead of a response. Each says whether the request took effect.
 ///
@@ -13,9 +14,9 @@ pub enum Fault {
     #[error("node {node} is not the leader")]
     NotLeader {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
         /// The leader, if known.
-        hint: Option<u64>,
+        hint: Option<NodeId>,
         /// The leader's client address.
         hint_addr: Option<String>,
     },
@@ -23,13 +24,13 @@ pub enum Fault {
     #[error("node {node} knows of no leader")]
     NoLeader {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
     },
     /// Like [`Saturated`](Self::Saturated), for an unknown cause.
     #[error("node {node} is overloaded")]
     Overloaded {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
         /// The delay before a retry, in milliseconds.
         retry_after_ms: u32,
     },
@@ -37,13 +38,13 @@ pub enum Fault {
     #[error("node {node} did not start the request in time")]
     Timeout {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
     },
     /// The write was dispatched, but its response was lost: it may or may not take effect. A retry with the same tag is safe.
     #[error("outcome unknown: {reason} (node {node})")]
     OutcomeUnknown {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
         /// The cause.
         reason: String,
     },
@@ -51,7 +52,7 @@ pub enum Fault {
     #[error("{what} is {size} bytes, limit is {limit} ({setting} on node {node})")]
     TooLarge {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
         /// The item that is too large, such as `key`, `value` or `request`.
         what: String,
         /// The size in bytes.
@@ -71,19 +72,19 @@ pub enum Fault {
     #[error("revision {requested} was compacted; oldest readable is {oldest}")]
     Compacted {
         /// The requested revision.
-        requested: u64,
+        requested: Revision,
         /// The oldest readable revision.
-        oldest: u64,
+        oldest: Revision,
     },
     /// The requested revision does not exist yet. No effect.
     #[error("revision {requested} does not exist yet; node {node} is at {current}")]
     FutureRevision {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
         /// The requested revision.
-        requested: u64,
+        requested: Revision,
         /// The node's current revision.
-        current: u64,
+        current: Revision,
     },
     /// The session is unknown or expired. A first attempt has no effect; for a retry, the outcome is unknown.
     #[error("session {session} is unknown or expired")]
@@ -105,7 +106,7 @@ pub enum Fault {
     #[error("node {node} cannot confirm that its data is at most {max_age_ms} ms old")]
     TooStale {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
         /// An upper bound on the age of the data, in milliseconds. It saturates if the node knows of none.
         age_ms: u64,
         /// The limit from the request.
@@ -115,13 +116,13 @@ pub enum Fault {
     #[error("node {node} is shutting down")]
     ShuttingDown {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
     },
     /// The node's storage failed. For a write, the outcome is unknown.
     #[error("storage of node {node}: {reason}")]
     Storage {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
         /// The cause.
         reason: String,
     },
@@ -129,7 +130,7 @@ pub enum Fault {
     #[error("{reason}")]
     ChangeRefused {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
         /// The reason for the refusal.
         reason: ChangeRefusal,
         /// The delay before a retry in milliseconds, or 0 if the condition is not temporary.
@@ -139,13 +140,13 @@ pub enum Fault {
     #[error("lease {lease} does not exist or has expired")]
     LeaseNotFound {
         /// The lease id.
-        lease: u64,
+        lease: LeaseId,
     },
     /// The cluster does not support the request yet: a node is too old, or the feature level too low. No effect.
     #[error("{reason}")]
     Unsupported {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
         /// The unmet requirement.
         reason: String,
         /// The remedy.
@@ -155,7 +156,7 @@ pub enum Fault {
     #[error("{reason}")]
     Denied {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
         /// The user and the denied action.
         reason: String,
         /// The user's related permissions, or how to obtain the missing one.
@@ -165,7 +166,7 @@ pub enum Fault {
     #[error("{reason}")]
     LoginRefused {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
         /// The cause.
         reason: LoginRefusal,
         /// The delay before a retry in milliseconds after too many failures, or else 0.
@@ -175,7 +176,7 @@ pub enum Fault {
     #[error("the disk of node {node} is full: {free} bytes free, {needed} needed")]
     DiskFull {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
         /// The bytes available to the node.
         free: u64,
         /// The free bytes at which writes are accepted again.
@@ -185,15 +186,15 @@ pub enum Fault {
     #[error("the store is full: node {node} has reached its quota (`quota.size`)")]
     QuotaExceeded {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
     },
     /// The write was executed, but no retry can obtain its response. Its condition may have failed.
     #[error("outcome unknown: applied at revision {revision}, but {reason} (node {node})")]
     ResponseLost {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
         /// The revision at which it was executed.
-        revision: u64,
+        revision: Revision,
         /// The cause.
         reason: String,
     },
@@ -201,7 +202,7 @@ pub enum Fault {
     #[error("answer is {size} bytes, limit is {limit} (fixed on node {node})")]
     ResponseTooLarge {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
         /// The size in bytes.
         size: u64,
         /// The limit in bytes.
@@ -211,7 +212,7 @@ pub enum Fault {
     #[error("answer is {size} bytes, limit is {limit} (limits.client-memory on node {node})")]
     ResponseExceedsMemory {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
         /// The size in bytes.
         size: u64,
         /// The limit in bytes.
@@ -221,13 +222,13 @@ pub enum Fault {
     #[error("storage of node {node}: it is recovering its data from the other nodes")]
     Recovering {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
     },
     /// A limit on a prefix or a user refuses the request. No effect.
     #[error("{exceeded}")]
     LimitExceeded {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
         /// The limit, and its usage.
         exceeded: Exceeded,
         /// The delay before a retry in milliseconds, or 0 if the condition is not temporary.
@@ -237,7 +238,7 @@ pub enum Fault {
     #[error("node {node} is overloaded: {cause}")]
     Saturated {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
         /// The resource that is exhausted.
         cause: Overload,
         /// The delay before a retry, in milliseconds.
@@ -261,7 +262,7 @@ impl Fault {
 impl Overload {
     /// Returns the error with which `node` rejects a request.
     #[must_use]
-    pub const fn at(self, node: u64) -> Fault {
+    pub const fn at(self, node: NodeId) -> Fault {
         // The next batch has room at once.
         let retry_after_ms = if matches!(self, Self::BatchSize) { 0 } else { 20 };
         Fault::Saturated { node, cause: self, retry_after_ms }
@@ -280,7 +281,7 @@ pub enum ChangeRefusal {
         /// The URL.
         url: String,
         /// That member.
-        owner: u64,
+        owner: NodeId,
     },
     /// The cluster has the maximum number of learners.
     #[error("too many learners: the limit is {limit}")]

@@ -373,6 +373,7 @@ impl<'a> Cluster<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Revision;
 
     const INDEX: u64 = 900;
 
@@ -393,7 +394,7 @@ mod tests {
                     voter: role != Role::Learner,
                     term: 5,
                     leader: Some(1),
-                    revision: 1,
+                    revision: Revision(1),
                     last_index: INDEX,
                     commit_index: INDEX,
                     applied_index: INDEX,

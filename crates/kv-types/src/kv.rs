@@ -9,8 +9,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AccessChange, AdminRequest, AdminResponse, Growing, Import, Levels, Nested, OrderedTransaction,
-    Transaction, TransactionResult,
+    AccessChange, AdminRequest, AdminResponse, Growing, Import, LeaseId, Levels, Nested,
+    OrderedTransaction, Revision, Transaction, TransactionResult,
 };
 
 /// The maximum frame size on a client port in bytes, unless the configured limits require more.
@@ -105,18 +105,18 @@ pub enum WriteOperation {
     /// Revokes a lease and deletes its keys, in one revision. Returns [`Response::Deleted`].
     RevokeLease {
         /// The lease.
-        lease: u64,
+        lease: LeaseId,
     },
     /// Compacts the history, so that older revisions can no longer be read.
     Compact {
         /// The oldest revision to keep.
-        revision: u64,
+        revision: Revision,
     },
     /// Raises the revision of an empty store and compacts everything before it, so that it can replace another store.
     /// Returns [`Response::Written`], or [`Response::Refused`] if the store has keys.
     RaiseRevision {
         /// The new revision. The request is refused unless it is above the current one.
-        revision: u64,
+        revision: Revision,
     },
     /// Like a put, but can set a lease, and keep the key's value or lease.
     Update(Growing<Update>),
@@ -128,7 +128,7 @@ pub enum WriteOperation {
     /// Grants a lease with an id that the client has chosen. It is refused if that lease exists.
     GrantLeaseAs {
         /// The lease id, which must not be 0.
-        lease: u64,
+        lease: LeaseId,
         /// The TTL in milliseconds.
         ttl_ms: u64,
     },
@@ -149,8 +149,8 @@ pub struct Update {
     pub condition: Condition,
     /// Whether to return the previous value.
     pub return_previous: bool,
-    /// The lease to attach the key to, unless the current one is kept; 0 for none.
-    pub lease: u64,
+    /// The lease to attach the key to, unless the current one is kept, or [`LeaseId::NONE`].
+    pub lease: LeaseId,
     /// Whether to keep the current value. The put is refused if the key does not exist.
     pub keep_value: bool,
     /// Whether to keep the current lease. A new key gets none, except in a transaction, which is refused.
@@ -168,7 +168,7 @@ pub enum Condition {
     /// The key must hold exactly these bytes.
     Value(Bytes),
     /// The key's `mod_revision` must equal this.
-    Revision(u64),
+    Revision(Revision),
 }
 
 /// The keys from `start` (inclusive) to `end` (exclusive), in bytewise order.
@@ -234,7 +234,7 @@ pub enum Consistency {
     /// Sees every write that was acknowledged before the read began.
     Linearizable,
     /// Sees at least this revision.
-    AtLeast(u64),
+    AtLeast(Revision),
     /// Sees the state that this node has applied, however old.
     Stale {
         /// The read fails unless it sees every write that was acknowledged at least this many milliseconds ago.
@@ -257,7 +257,7 @@ pub struct GetRequest {
     /// The key.
     pub key: Bytes,
     /// The revision to read at; `None` for the latest.
-    pub revision: Option<u64>,
+    pub revision: Option<Revision>,
     /// The consistency level.
     pub consistency: Consistency,
 }
@@ -285,7 +285,7 @@ pub struct RangeRequest {
     /// The data to return.
     pub projection: Projection,
     /// The revision to read at; `None` for the latest.
-    pub revision: Option<u64>,
+    pub revision: Option<Revision>,
     /// The consistency level.
     pub consistency: Consistency,
 }
@@ -298,7 +298,7 @@ pub struct WatchRequest {
     #[serde(deserialize_with = "crate::decode_budget::counted")]
     pub ranges: Vec<KeyRange>,
     /// The revision up to which the client has seen all changes.
-    pub after: u64,
+    pub after: Revision,
     /// Whether to include previous values.
     pub previous: bool,
     /// The time in milliseconds after which an empty response is returned.
@@ -309,7 +309,7 @@ pub struct WatchRequest {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Change {
     /// The revision of the change.
-    pub revision: u64,
+    pub revision: Revision,
     /// The key.
     pub key: Bytes,
     /// The new value; `None` if the key was deleted.
@@ -329,14 +329,14 @@ pub enum Response {
     /// The value was stored.
     Written {
         /// The revision of this write.
-        revision: u64,
+        revision: Revision,
         /// The previous value, if it was requested.
         previous: Option<KeyValue>,
     },
     /// Zero or more keys were deleted.
     Deleted {
         /// The revision of this write, or the store's revision if nothing was deleted.
-        revision: u64,
+        revision: Revision,
         /// The number of deleted keys.
         count: u64,
         /// The previous value, if it was requested.
@@ -345,21 +345,21 @@ pub enum Response {
     /// The precondition did not hold, and nothing changed.
     Refused {
         /// The store's revision when the precondition was evaluated.
-        revision: u64,
+        revision: Revision,
         /// The current value.
         current: Option<KeyValue>,
     },
     /// The result of reading one key.
     Value {
         /// The revision of the read.
-        revision: u64,
+        revision: Revision,
         /// The value; `None` if the key does not exist.
         found: Option<KeyValue>,
     },
     /// A page of a range.
     Page {
         /// The revision of the read. Request the next page at this revision.
-        revision: u64,
+        revision: Revision,
         /// The items, in the requested order.
         items: Vec<KeyValue>,
         /// Whether more keys follow the last item.
@@ -368,7 +368,7 @@ pub enum Response {
     /// The result of counting a range.
     Count {
         /// The revision of the read.
-        revision: u64,
+        revision: Revision,
         /// The number of keys.
         count: u64,
     },
@@ -377,7 +377,7 @@ pub enum Response {
     /// The result of a transaction.
     Transaction {
         /// The revision of its writes, or the store's revision if it wrote nothing.
-        revision: u64,
+        revision: Revision,
         /// The branch taken, and the responses to its operations.
         #[serde(deserialize_with = "crate::transaction::nested_result")]
         result: Nested<TransactionResult>,
@@ -385,19 +385,19 @@ pub enum Response {
     /// A lease was granted.
     Lease {
         /// The lease id.
-        lease: u64,
+        lease: LeaseId,
         /// The TTL in milliseconds.
         ttl_ms: u64,
     },
     /// The history was compacted.
     Compacted {
         /// The oldest revision that can still be read.
-        oldest: u64,
+        oldest: Revision,
     },
     /// The result of a watch.
     Changes {
         /// The revision up to which all changes have been returned. Use it as `after` in the next request.
-        revision: u64,
+        revision: Revision,
         /// The changes, sorted by revision. A revision is never split across responses.
         changes: Vec<Change>,
     },
@@ -411,13 +411,13 @@ pub struct KeyValue {
     /// The value.
     pub value: Bytes,
     /// The revision that created it.
-    pub create_revision: u64,
+    pub create_revision: Revision,
     /// The revision that last changed it.
-    pub mod_revision: u64,
+    pub mod_revision: Revision,
     /// The number of puts since the key was created, starting at 1.
     pub version: u64,
-    /// The lease that the key is attached to; 0 for none.
-    pub lease: u64,
+    /// The lease that the key is attached to, or [`LeaseId::NONE`].
+    pub lease: LeaseId,
 }
 
 /// The Raft role of a node.
@@ -472,7 +472,7 @@ pub struct NodeStatus {
     /// The leader, if known.
     pub leader: Option<u64>,
     /// The store's revision on this node.
-    pub revision: u64,
+    pub revision: Revision,
     /// The last log index.
     pub last_index: u64,
     /// The commit index.

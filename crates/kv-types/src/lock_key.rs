@@ -3,13 +3,15 @@
 //! Each client that holds or awaits a lock has a key `QUEUE/LEASE`, where `LEASE` is the id of the key's own lease in hexadecimal.
 //! etcd's clients use the name of the lock as the queue. Native clients put [`NATIVE_LOCKS`] before it.
 
+use crate::LeaseId;
+
 /// The prefix of the keys of native locks.
 pub const NATIVE_LOCKS: &str = "__lock/";
 
 /// Returns the queue of a key, without the final slash, if the key is named after its `lease`.
 #[must_use]
-pub fn lock_queue(key: &[u8], lease: u64) -> Option<&[u8]> {
-    let slash = key.iter().rposition(|byte| *byte == b'/').filter(|_| lease != 0)?;
+pub fn lock_queue(key: &[u8], lease: LeaseId) -> Option<&[u8]> {
+    let slash = key.iter().rposition(|byte| *byte == b'/').filter(|_| lease != LeaseId::NONE)?;
     let (queue, id) = key.split_at(slash);
     let id = std::str::from_utf8(id.get(1..)?).ok()?;
     // etcd's lease ids are signed.
@@ -17,7 +19,7 @@ pub fn lock_queue(key: &[u8], lease: u64) -> Option<&[u8]> {
         Some(digits) => u64::from_str_radix(digits, 16).ok()?.wrapping_neg(),
         None => u64::from_str_radix(id, 16).ok()?,
     };
-    (id == lease).then_some(queue)
+    (id == lease.0).then_some(queue)
 }
 
 /// Returns the queue of the lock that has the same name as that of `queue`, but is of the other kind.
@@ -44,7 +46,11 @@ mod tests {
             ("nightly/", 1, None),
             ("af", 0xaf, None),
         ] {
-            assert_eq!(lock_queue(key.as_bytes(), lease), queue.map(str::as_bytes), "{key}");
+            assert_eq!(
+                lock_queue(key.as_bytes(), LeaseId(lease)),
+                queue.map(str::as_bytes),
+                "{key}"
+            );
         }
     }
 }

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Growing, Limit, LimitChange, LimitUse, OLDEST_VERSION, Resource};
+use crate::{Growing, Limit, LimitChange, LimitUse, OLDEST_VERSION, Resource, Revision};
 
 /// A request to any node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -27,9 +27,9 @@ pub enum ManageRequest {
     /// Lists the leases that writes have created. Needs protocol version 12.
     CreatedLeases {
         /// The revision before the first.
-        after: u64,
+        after: Revision,
         /// The last revision.
-        upto: u64,
+        upto: Revision,
     },
     /// A step of a takeover. Needs protocol version 12.
     Takeover(crate::takeover::TakeoverRequest),

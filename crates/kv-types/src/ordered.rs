@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Change, Compare, KeyRange, Nested, Projection, Update};
+use crate::{Change, Compare, KeyRange, Nested, Projection, Revision, Update};
 
 /// A transaction whose operations execute in order. Its comparisons see the state before it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ pub struct OrderedRead {
     /// The range.
     pub range: KeyRange,
     /// A revision before the transaction to read at; `None` to see the writes of earlier operations.
-    pub revision: Option<u64>,
+    pub revision: Option<Revision>,
     /// The maximum number of keys.
     pub limit: Option<u64>,
     /// Whether to read in descending order.
@@ -91,14 +91,14 @@ pub struct OrderedRead {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Import {
     /// The expected revision of this store. A mismatch means that another client has written, and the import is refused.
-    pub after: u64,
+    pub after: Revision,
     /// The changes, sorted by revision and key, all above `after`. Previous values are not needed.
     #[serde(deserialize_with = "crate::decode_budget::counted")]
     pub changes: Vec<Change>,
     /// The store's revision afterwards, at least that of the last change.
-    pub revision: u64,
+    pub revision: Revision,
     /// The compaction revision afterwards, unless the store's is already higher.
-    pub oldest: u64,
+    pub oldest: Revision,
 }
 
 /// Returns the range that contains only `key`.

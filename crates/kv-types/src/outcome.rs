@@ -1,8 +1,9 @@
 //! The results of requests, from the applier to the front ends, and between nodes.
 
+use raft_core::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::{Fault, Response};
+use crate::{Fault, Response, Revision};
 
 /// The result of a request.
 pub type Outcome<T = Success> = Result<T, Fault>;
@@ -17,7 +18,7 @@ pub enum Success {
         /// The response.
         response: Response,
         /// The store's revision when it was applied.
-        revision: u64,
+        revision: Revision,
         /// False if the revision was compacted already.
         has_effect: bool,
     },
@@ -58,11 +59,11 @@ impl From<Response> for Success {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Withheld {
     /// The node that has dropped the response.
-    pub node: u64,
+    pub node: NodeId,
     /// What the write has done.
     pub kind: WriteKind,
     /// The store's revision after the write.
-    pub revision: u64,
+    pub revision: Revision,
     /// The memory that the response needs.
     pub bytes: usize,
 }
@@ -77,7 +78,7 @@ impl Withheld {
 
     /// Returns the error for a client that cannot, because `cause` keeps `node` from building the response.
     #[must_use]
-    pub fn lost(self, node: u64, cause: &dyn std::fmt::Display) -> Fault {
+    pub fn lost(self, node: NodeId, cause: &dyn std::fmt::Display) -> Fault {
         let reason = format!("its response is lost: {cause}");
         Fault::ResponseLost { node, revision: self.revision, reason }
     }

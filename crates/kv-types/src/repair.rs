@@ -6,8 +6,10 @@ use bytes::Bytes;
 use raft_core::{LogIndex, LogPos};
 use serde::{Deserialize, Serialize};
 
+use crate::Revision;
+
 /// A key, and the revision of one of its versions.
-pub type KeyVersion = (Bytes, u64);
+pub type KeyVersion = (Bytes, Revision);
 
 /// A request from a damaged node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -22,11 +24,11 @@ pub enum RepairRequest {
         /// The last key.
         largest: Bytes,
         /// The lowest revision.
-        since: u64,
+        since: Revision,
         /// The highest revision.
-        upto: u64,
+        upto: Revision,
         /// Of a key's versions at or below this revision, only the newest is needed.
-        floor: u64,
+        floor: Revision,
         /// The last version of the previous page.
         after: Option<KeyVersion>,
     },

@@ -1,6 +1,6 @@
 //! The rules for reverting a key, which `kvctl` and the web console share. Each finds the keys in its own way.
 
-use crate::{KeyValue, lock_queue};
+use crate::{KeyValue, LeaseId, lock_queue};
 
 /// What a revert does to one key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -17,8 +17,8 @@ pub enum Verdict {
     Write {
         /// The kind of write.
         action: Action,
-        /// The lease to attach it to, or 0.
-        lease: u64,
+        /// The lease to attach it to, or [`LeaseId::NONE`].
+        lease: LeaseId,
     },
 }
 
@@ -57,13 +57,13 @@ pub fn plan(
     if now.iter().chain(&then).any(|it| lock_queue(key, it.lease).is_some()) {
         return Verdict::Lock;
     }
-    let old_lease = then.map_or(0, |then| then.lease);
+    let old_lease = then.map_or(LeaseId::NONE, |then| then.lease);
     // A key is deleted with its lease, so that lease is alive.
-    if now.is_some_and(|now| ![0, old_lease].contains(&now.lease)) {
+    if now.is_some_and(|now| ![LeaseId::NONE, old_lease].contains(&now.lease)) {
         let is_same = now.map(|it| &it.value) == then.map(|it| &it.value);
         return if is_same { Verdict::Unchanged } else { Verdict::Owned };
     }
-    let lease = match (old_lease != 0 && has_ended, now) {
+    let lease = match (old_lease != LeaseId::NONE && has_ended, now) {
         (false, _) => old_lease,
         (true, Some(now)) => now.lease,
         (true, None) => return Verdict::Expired,
@@ -77,13 +77,20 @@ pub fn plan(
         (Some(_), Some(_)) => Action::Update,
         (Some(_), None) => Action::Delete,
     };
-    if lease == 0 && old_lease != 0 { Verdict::Expired } else { Verdict::Write { action, lease } }
+    if lease == LeaseId::NONE && old_lease != LeaseId::NONE {
+        Verdict::Expired
+    } else {
+        Verdict::Write { action, lease }
+    }
 }
 
 /// Returns the write that brings back an expired value for good, if the user asks for that.
 #[must_use]
 pub const fn permanently(now: Option<&KeyValue>) -> Verdict {
-    Verdict::Write { action: if now.is_some() { Action::Update } else { Action::Create }, lease: 0 }
+    Verdict::Write {
+        action: if now.is_some() { Action::Update } else { Action::Create },
+        lease: LeaseId::NONE,
+    }
 }
 
 /// Returns whether a revert that skips a key thereby splits no transaction, because the key would be gone anyway.

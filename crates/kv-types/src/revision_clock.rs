@@ -6,26 +6,26 @@
 
 use std::ops::Range;
 
-use crate::REVISION_MARGIN;
+use crate::{REVISION_MARGIN, Revision};
 
 /// Clocks that differ by more than this are not merely skewed: one of them is wrong.
 pub const SKEW_MAX_MS: u64 = 60_000;
 
 /// Lua's `cjson` writes numbers with 14 digits, so its clients round any revision from this one on.
-const LIMIT: u64 = 100_000_000_000_000;
+const LIMIT: Revision = Revision(100_000_000_000_000);
 const REVISIONS_PER_MS: u64 = 100;
 /// The start of 2026.
 const EPOCH_MS: u64 = 1_767_225_600_000;
 /// The times whose revisions are below the limit, until the year 2057.
 const PLAUSIBLE_MS: Range<u64> =
-    EPOCH_MS..EPOCH_MS + (LIMIT - 2 * REVISION_MARGIN) / REVISIONS_PER_MS;
+    EPOCH_MS..EPOCH_MS + (LIMIT.0 - 2 * REVISION_MARGIN) / REVISIONS_PER_MS;
 
 /// Returns a revision above those of all earlier clusters. `reached` lists revisions that they are known to have reached, each
 /// with its Unix time in milliseconds, or 0.
 ///
 /// If a time is unknown or evidently wrong, a margin stands in for it, with a `random` part that keeps two restores apart.
 #[must_use]
-pub fn first_revision(reached: &[(u64, u64)], now_ms: Option<u64>, random: u64) -> u64 {
+pub fn first_revision(reached: &[(Revision, u64)], now_ms: Option<u64>, random: u64) -> Revision {
     let now_ms = now_ms.filter(|it| PLAUSIBLE_MS.contains(it));
     let written_since = |at_ms: u64| match now_ms.filter(|_| PLAUSIBLE_MS.contains(&at_ms)) {
         Some(now_ms) if now_ms > at_ms => (now_ms - at_ms) * REVISIONS_PER_MS,
@@ -33,11 +33,11 @@ pub fn first_revision(reached: &[(u64, u64)], now_ms: Option<u64>, random: u64) 
         Some(_) | None => REVISION_MARGIN + random % REVISION_MARGIN,
     };
     let bounds = reached.iter().map(|&(revision, at_ms)| {
-        let bound = revision.saturating_add(written_since(at_ms));
+        let bound = revision + written_since(at_ms);
         // Release 0.5.0 continued from the time in microseconds, and may have restored the same backup before.
-        if revision < LIMIT { bound } else { bound.max(now_ms.unwrap_or(0) * 1_000) }
+        if revision < LIMIT { bound } else { bound.max(Revision(now_ms.unwrap_or(0) * 1_000)) }
     });
-    bounds.fold(written_since(EPOCH_MS), u64::max)
+    bounds.fold(Revision(written_since(EPOCH_MS)), Revision::max)
 }
 
 #[cfg(test)]
@@ -49,7 +49,8 @@ mod tests {
     const BY_CLOCK: u64 = 3_153_600_000_000;
 
     fn first(reached: &[(u64, u64)], now_ms: u64) -> u64 {
-        first_revision(reached, Some(now_ms), 7)
+        let reached = reached.iter().map(|&(revision, at_ms)| (Revision(revision), at_ms));
+        first_revision(&Vec::from_iter(reached), Some(now_ms), 7).0
     }
 
     #[test]
@@ -57,7 +58,7 @@ mod tests {
         assert_eq!(first(&[(812, NOW_MS - DAY_MS)], NOW_MS), BY_CLOCK);
         let continued = (BY_CLOCK + 5, NOW_MS + 1_000);
         assert_eq!(first(&[continued], NOW_MS + 2_000), BY_CLOCK + 200_000);
-        assert!(first(&[continued], PLAUSIBLE_MS.end - 1) < LIMIT);
+        assert!(first(&[continued], PLAUSIBLE_MS.end - 1) < LIMIT.0);
     }
 
     #[test]

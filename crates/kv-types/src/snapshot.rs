@@ -13,7 +13,7 @@
 //! sender still has the snapshot.
 
 use bytes::Bytes;
-use raft_core::{LogIndex, LogPos};
+use raft_core::{LogIndex, LogPos, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// The table id of the store's description, which lists the other tables.
@@ -83,7 +83,7 @@ pub enum SnapshotRefusal {
     #[error("node {node} has no snapshot now: {reason}")]
     NotNow {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
         /// The cause.
         reason: String,
     },
@@ -91,13 +91,13 @@ pub enum SnapshotRefusal {
     #[error("node {node} has no such snapshot any more")]
     Unknown {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
     },
     /// A file of the snapshot is damaged.
     #[error("the snapshot of node {node} is damaged and not sent: {reason}")]
     Damaged {
         /// The node that reports the error.
-        node: u64,
+        node: NodeId,
         /// The file and the damage.
         reason: String,
     },

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AccessBackup, Growing, IncarnationId, Limit, OLDEST_VERSION, Response, SUPERSEDED_VERSION,
+    AccessBackup, Growing, IncarnationId, Limit, OLDEST_VERSION, Response, Revision,
+    SUPERSEDED_VERSION,
 };
 
 /// The terms that a takeover skips at least, for the elections that the lost nodes may hold unknown to the survivors.
@@ -78,13 +79,13 @@ pub struct HistoryEnd {
     /// The incarnation that it belongs to.
     pub incarnation: IncarnationId,
     /// The revision.
-    pub revision: u64,
+    pub revision: Revision,
 }
 
 impl HistoryEnd {
     /// Returns whether `revision` of `incarnation` is from after the takeover, which has skipped all that the old site can reach.
     #[must_use]
-    pub fn precedes(self, incarnation: IncarnationId, revision: u64) -> bool {
+    pub fn precedes(self, incarnation: IncarnationId, revision: Revision) -> bool {
         incarnation != self.incarnation && revision > self.revision
     }
 }
@@ -102,15 +103,15 @@ pub enum Leases {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SupersededRead {
     /// The changes after this revision, with their previous values.
-    Changes(u64),
+    Changes(Revision),
     /// The keys at a revision.
     Keys {
         /// The revision.
-        revision: u64,
+        revision: Revision,
         /// The first key.
         start: Bytes,
         /// Values that were written up to this revision are left empty.
-        values_after: u64,
+        values_after: Revision,
     },
 }
 
@@ -166,13 +167,13 @@ pub struct DataReport {
     /// The term and the index of the last log entry.
     pub log_end: (u64, u64),
     /// The applied revision.
-    pub revision: u64,
+    pub revision: Revision,
     /// The Unix time of that revision in milliseconds; 0 if it is not known.
     pub written_ms: u64,
     /// The oldest revision that can be read.
-    pub oldest_revision: u64,
+    pub oldest_revision: Revision,
     /// The node has every write that was acknowledged more than this many milliseconds ago. Unknown after a restart.
     pub age_ms: Option<u64>,
     /// If the node is superseded, the revision up to which the cluster has all of its writes.
-    pub shared_revision: Option<u64>,
+    pub shared_revision: Option<Revision>,
 }

@@ -10,7 +10,7 @@ use serde::{
     Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned, de::Error as _,
 };
 
-use crate::{KeyRange, Projection, Response};
+use crate::{KeyRange, LeaseId, Projection, Response, Revision};
 
 /// The maximum nesting depth. A transaction without nested ones has depth 1.
 pub const NESTING_MAX: u32 = 8;
@@ -82,11 +82,11 @@ pub enum Check {
     /// Compares the version.
     Version(Relation, u64),
     /// Compares the revision that created the key.
-    CreateRevision(Relation, u64),
+    CreateRevision(Relation, Revision),
     /// Compares the revision that last modified the key.
-    ModRevision(Relation, u64),
+    ModRevision(Relation, Revision),
     /// Compares the id of the key's lease.
-    Lease(Relation, u64),
+    Lease(Relation, LeaseId),
 }
 
 /// A comparison operator, with the key's attribute on the left.
@@ -125,8 +125,8 @@ pub enum TransactionOperation {
         key: Bytes,
         /// The value.
         value: Bytes,
-        /// The lease to attach the key to; 0 for none.
-        lease: u64,
+        /// The lease to attach the key to, or [`LeaseId::NONE`].
+        lease: LeaseId,
         /// Whether to return the previous value.
         return_previous: bool,
     },
@@ -278,10 +278,11 @@ mod tests {
     #[test]
     fn the_response_to_the_deepest_transaction_decodes() {
         let decodes = |depth| {
-            let response = (0..depth).fold(Response::Compacted { oldest: 1 }, |inner, _| {
-                let result = TransactionResult { succeeded: true, results: vec![inner] };
-                Response::Transaction { revision: 1, result: Nested::new(result) }
-            });
+            let response =
+                (0..depth).fold(Response::Compacted { oldest: Revision(1) }, |inner, _| {
+                    let result = TransactionResult { succeeded: true, results: vec![inner] };
+                    Response::Transaction { revision: Revision(1), result: Nested::new(result) }
+                });
             postcard::from_bytes::<Response>(&postcard::to_vec(&response).unwrap()).is_ok()
         };
         assert!(decodes(NESTING_MAX));

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Fault, Nested, Transaction, TransactionOperation, Update};
+use crate::{Fault, LeaseId, Nested, Revision, Transaction, TransactionOperation, Update};
 
 /// The minimum TTL of a lease in milliseconds. A slow network would expire shorter ones.
 pub const TTL_MS_MIN: u64 = 500;
@@ -61,7 +61,7 @@ impl Ttls {
 
     /// Returns the lease of each key, given the lease of each TTL.
     #[must_use]
-    pub fn leases(&self, by_ttl: &BTreeMap<u64, u64>) -> KeyLeases<'_> {
+    pub fn leases(&self, by_ttl: &BTreeMap<u64, LeaseId>) -> KeyLeases<'_> {
         let lease_of = |ttl_ms| by_ttl.get(ttl_ms).copied();
         KeyLeases(self.0.iter().filter_map(|(key, ttl)| Some((&**key, lease_of(ttl)?))).collect())
     }
@@ -71,14 +71,14 @@ impl Ttls {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CreatedLeases {
     /// The revision up to which they are complete.
-    pub upto: u64,
+    pub upto: Revision,
     /// Their ids, with their TTLs in milliseconds.
-    pub ttls_ms: Vec<(u64, u64)>,
+    pub ttls_ms: Vec<(LeaseId, u64)>,
 }
 
 /// The leases that have been created for [`Ttls`].
 #[derive(Debug)]
-pub struct KeyLeases<'a>(BTreeMap<&'a [u8], u64>);
+pub struct KeyLeases<'a>(BTreeMap<&'a [u8], LeaseId>);
 
 impl KeyLeases<'_> {
     /// Returns the put with the lease of its key.

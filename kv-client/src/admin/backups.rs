@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use kv_types::{
     AdminRequest, AdminResponse, BackupChange, BackupRequest, Backups, Incarnation, IncarnationId,
-    IncarnationOrigin, Response, unix_ms,
+    IncarnationOrigin, Response, Revision, unix_ms,
 };
 
 use crate::client::Client;
@@ -45,7 +45,7 @@ impl Client {
             id: IncarnationId(random),
             origin,
             parent: IncarnationId::default(),
-            parent_revision: 0,
+            parent_revision: Revision::ZERO,
             base: Incarnation::base_after(reached, now, random),
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kv_types::{
-    AdminRequest, Inspection, NodeDescription, NodeStatus, OLDEST_VERSION, Request,
+    AdminRequest, Inspection, NodeDescription, NodeStatus, OLDEST_VERSION, Request, Revision,
     health::is_redacted, takeover::SUPERSEDED,
 };
 use tokio::time::{Instant, sleep, timeout_at};
@@ -69,7 +69,7 @@ pub struct ClusterStatus {
     /// The term of the leader; without a leader, the highest term of any node; 0 if no node responded.
     pub term: u64,
     /// The latest revision of any node that responded.
-    pub revision: u64,
+    pub revision: Revision,
     /// The cluster's id, 32 hexadecimal digits; `None` if no node responded.
     pub cluster_id: Option<String>,
     /// True if the cluster has a leader and a quorum, is not stalled, diverged or partly restored, and a quorum has
@@ -474,7 +474,7 @@ fn merge(survey: &Survey) -> ClusterStatus {
         leader: leader.and_then(|leader| leader.id),
         leader_for: leader_for.filter(|time| !time.is_zero()),
         term: term.or_else(|| survey.statuses().map(|status| status.term).max()).unwrap_or(0),
-        revision: survey.statuses().map(|status| status.revision).max().unwrap_or(0),
+        revision: survey.statuses().map(|status| status.revision).max().unwrap_or(Revision::ZERO),
         cluster_id: newest.map(|status| status.cluster_id.clone()),
         healthy: false,
         nodes,
@@ -514,7 +514,7 @@ mod tests {
             reply(status(4, Role::Follower, 5, Some(2))),
         ]);
         assert_eq!((merged.leader, merged.term, merged.healthy), (Some(2), 5, true));
-        assert_eq!(merged.revision, 14);
+        assert_eq!(merged.revision, Revision(14));
         let ids: Vec<Option<u64>> = merged.nodes.iter().map(|node| node.id).collect();
         assert_eq!(ids, [Some(1), Some(2), Some(3), Some(4)]);
         assert_eq!(merged.nodes[0].status, Err("refused".into()));

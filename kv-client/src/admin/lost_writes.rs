@@ -12,7 +12,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use kv_types::takeover::{
     DataReport, MemberReport, SupersededRead, TakeoverRequest, TakeoverResponse,
 };
-use kv_types::{Change, KeyValue, Response};
+use kv_types::{Change, KeyValue, Response, Revision};
 
 use crate::admin::limits::unexpected;
 use crate::client::Client;
@@ -45,7 +45,7 @@ struct Superseded<'a> {
 
 impl<'a> Superseded<'a> {
     fn lost_writes(self, data: DataReport) -> Items<'a, Change> {
-        let next = move |after: u64| async move {
+        let next = move |after: Revision| async move {
             if after >= data.revision {
                 return Ok(None);
             }
@@ -77,7 +77,12 @@ impl<'a> Superseded<'a> {
     }
 
     /// Returns the changes that lead from the keys `old`, as of the revision `after`, to those at `revision`.
-    fn difference(self, old: Items<'a, KeyValue>, after: u64, revision: u64) -> Items<'a, Change> {
+    fn difference(
+        self,
+        old: Items<'a, KeyValue>,
+        after: Revision,
+        revision: Revision,
+    ) -> Items<'a, Change> {
         let sides = (Cursor::new(old), Cursor::new(self.keys(revision, after)));
         let next = move |(mut old, mut new): (Cursor<'a>, Cursor<'a>)| async move {
             while let Some(key) = old.peek().await?.into_iter().chain(new.peek().await?).min() {
@@ -93,7 +98,7 @@ impl<'a> Superseded<'a> {
         stream::try_unfold(sides, next).boxed()
     }
 
-    fn keys(self, revision: u64, values_after: u64) -> Items<'a, KeyValue> {
+    fn keys(self, revision: Revision, values_after: Revision) -> Items<'a, KeyValue> {
         let next = move |start: Option<Bytes>| async move {
             let Some(start) = start else { return Ok(None) };
             let Response::Page { items, more, .. } =

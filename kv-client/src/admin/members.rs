@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use kv_types::{AdminRequest, AdminResponse, MemberChange, MemberStatus, Response};
+use kv_types::{AdminRequest, AdminResponse, MemberChange, MemberStatus, Response, Revision};
 use tokio::time::{Instant, sleep};
 
 use crate::admin::cluster::Cluster;
@@ -21,7 +21,7 @@ use crate::kv::operation::mismatch;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Members {
     /// The revision of the store at the time of the list.
-    pub revision: u64,
+    pub revision: Revision,
     /// All members, by id.
     pub members: Vec<MemberStatus>,
 }

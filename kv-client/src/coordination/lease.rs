@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use kv_types::{AdminRequest, AdminResponse, LeaseStatus, Response, WriteOperation};
+use kv_types::{AdminRequest, AdminResponse, LeaseId, LeaseStatus, Response, WriteOperation};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
@@ -39,7 +39,7 @@ const RETRY: Duration = Duration::from_millis(200);
 pub struct Grant {
     client: Client,
     ttl: Duration,
-    id: Option<u64>,
+    id: Option<LeaseId>,
     keep_alive: bool,
 }
 
@@ -55,13 +55,11 @@ impl Grant {
     /// use std::time::Duration;
     ///
     /// # kv.cluster().finish_upgrade().await?;
-    /// let mine = kv.lease(Duration::from_secs(10)).id(4711).await?;
-    /// assert_eq!(mine.id(), 4711);
+    /// let mine = kv.lease(Duration::from_secs(10)).id(kv_client::LeaseId(4711)).await?;
+    /// assert_eq!(mine.id().0, 4711);
     /// # Ok(()) });
     /// ```
-    ///
-    /// Requires a cluster whose [upgrade](crate::Cluster::finish_upgrade) to 0.3.0 is finished.
-    pub const fn id(mut self, id: u64) -> Self {
+    pub const fn id(mut self, id: LeaseId) -> Self {
         self.id = Some(id);
         self
     }
@@ -145,7 +143,7 @@ impl Grant {
 #[derive(Debug)]
 pub struct Lease {
     client: Client,
-    id: u64,
+    id: LeaseId,
     ttl: Duration,
     kept: Option<Registration>,
 }
@@ -153,7 +151,7 @@ pub struct Lease {
 #[derive(Debug)]
 struct Registration {
     keeper: Arc<LeaseKeeper>,
-    id: u64,
+    id: LeaseId,
     /// The earliest time at which the lease may expire; `None` if it is lost.
     until: watch::Receiver<Option<Instant>>,
     _task: Arc<Resident>,
@@ -168,7 +166,7 @@ impl Drop for Registration {
 impl Lease {
     /// Returns the lease's id. [Example](Self)
     #[must_use]
-    pub const fn id(&self) -> u64 {
+    pub const fn id(&self) -> LeaseId {
         self.id
     }
 
@@ -243,7 +241,7 @@ impl Client {
     /// # Errors
     /// [`LeaseNotFound`](crate::ErrorKind::LeaseNotFound) if there is no such lease;
     /// [`BadInput`](crate::ErrorKind::BadInput) if the client is [scoped](Self::scoped); or any write error.
-    pub async fn revoke_lease(&self, lease: u64) -> Result<Deleted> {
+    pub async fn revoke_lease(&self, lease: LeaseId) -> Result<Deleted> {
         match self.write(WriteOperation::RevokeLease { lease }, None).await? {
             Response::Deleted { revision, count, previous } => {
                 Ok(Deleted { revision, count, previous })
@@ -253,7 +251,7 @@ impl Client {
     }
 
     /// Revokes a lease that was granted through this client, which a scope allows.
-    pub(crate) async fn revoke_own_lease(&self, lease: u64) -> Result<Deleted> {
+    pub(crate) async fn revoke_own_lease(&self, lease: LeaseId) -> Result<Deleted> {
         self.unscoped().revoke_lease(lease).await
     }
 
@@ -274,7 +272,7 @@ impl Client {
     ///
     /// # Errors
     /// Any write error.
-    pub async fn keep_alive(&self, leases: &[u64]) -> Result<Vec<Option<Duration>>> {
+    pub async fn keep_alive(&self, leases: &[LeaseId]) -> Result<Vec<Option<Duration>>> {
         match self.administer(AdminRequest::KeepAlive { leases: leases.to_vec() }).await? {
             Response::Admin(AdminResponse::KeptAlive { ttls_ms })
                 if ttls_ms.len() == leases.len() =>
@@ -308,7 +306,7 @@ pub(crate) struct LeaseKeeper {
 
 #[derive(Debug, Default)]
 struct Registry {
-    leases: BTreeMap<u64, Renewal>,
+    leases: BTreeMap<LeaseId, Renewal>,
     /// The time of the next renewal; `None` if there is no lease to renew.
     next: Option<Instant>,
     task: Weak<Resident>,
@@ -338,7 +336,7 @@ impl LeaseKeeper {
     fn add(
         self: &Arc<Self>,
         client: &Client,
-        id: u64,
+        id: LeaseId,
         ttl: Duration,
         since: Instant,
     ) -> Registration {
@@ -371,7 +369,7 @@ impl LeaseKeeper {
 
     /// Returns the leases to renew now, including those that are due soon. Marks expired leases as lost, and also those
     /// of a previous cluster, whose ids may belong to other clients in this one.
-    fn due(&self, cluster: u64) -> Vec<u64> {
+    fn due(&self, cluster: u64) -> Vec<LeaseId> {
         let now = Instant::now();
         let leases = &mut self.kept.lock().leases;
         leases.retain(|_id, held| {
@@ -385,7 +383,7 @@ impl LeaseKeeper {
         leases.iter().filter(|(_id, held)| soon(held)).map(|(id, _held)| *id).collect()
     }
 
-    fn kept(&self, sent_at: Instant, ids: &[u64], ttls: &[Option<Duration>]) {
+    fn kept(&self, sent_at: Instant, ids: &[LeaseId], ttls: &[Option<Duration>]) {
         let now = Instant::now();
         let leases = &mut self.kept.lock().leases;
         for (id, ttl) in ids.iter().zip(ttls) {
@@ -453,7 +451,7 @@ mod tests {
         let (keeper, now) = (client.lease_keeper(), Instant::now());
         let mut held = Vec::new();
         for (id, seconds, next) in [(1, 60, 20), (2, 90, 20), (3, 30, 10)] {
-            let kept = keeper.add(&client, id, Duration::from_secs(seconds), now);
+            let kept = keeper.add(&client, LeaseId(id), Duration::from_secs(seconds), now);
             assert_eq!(
                 *kept.until.borrow(),
                 Some(now + Duration::from_secs(seconds)),
@@ -476,8 +474,8 @@ mod tests {
             .connect_lazily()
             .unwrap();
         let (started, ttl) = (Instant::now(), Duration::from_secs(6));
-        let kept = Some(client.lease_keeper().add(&client, 7, ttl, started));
-        let lease = Lease { client, id: 7, ttl, kept };
+        let kept = Some(client.lease_keeper().add(&client, LeaseId(7), ttl, started));
+        let lease = Lease { client, id: LeaseId(7), ttl, kept };
         lease.expires_within(Duration::from_secs(1)).await;
         assert_eq!(started.elapsed().as_secs(), 5, "a second before its end");
         assert!(!lease.is_lost(), "not expired yet");

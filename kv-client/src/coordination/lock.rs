@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
-use kv_types::{Compare, KeyValue, Relation};
+use kv_types::{Compare, KeyValue, Relation, Revision};
 
 use crate::client::Client;
 use crate::coordination::fence::Fence;
@@ -63,7 +63,7 @@ pub struct Holder {
     /// The value that the holder set with [`Lock::value`].
     pub value: Bytes,
     /// The holder's fencing token.
-    pub fence: u64,
+    pub fence: Revision,
 }
 
 impl Client {
@@ -254,7 +254,7 @@ impl Lock {
             client: self.client.clone(),
             name: self.name.clone(),
             entry,
-            fence: 0,
+            fence: Revision::ZERO,
             lease,
             removed: AtomicBool::new(false),
             leaves_on_drop: true,
@@ -271,7 +271,7 @@ pub struct LockGuard {
     client: Client,
     name: Bytes,
     entry: Bytes,
-    fence: u64,
+    fence: Revision,
     lease: Lease,
     /// True once the queue entry is known to be deleted.
     removed: AtomicBool,
@@ -285,7 +285,7 @@ impl Drop for LockGuard {
             let (client, lease) = (self.client.for_background(), self.lease.id());
             drop(self.client.background().spawn(async move {
                 if let Err(error) = client.revoke_own_lease(lease).await {
-                    tracing::debug!(target: "kv_client::lock", %error, lease, "could not leave the queue of a lock: the lease will expire");
+                    tracing::debug!(target: "kv_client::lock", %error, lease = lease.0, "could not leave the queue of a lock: the lease will expire");
                 }
             }));
         }
@@ -297,7 +297,7 @@ impl LockGuard {
     /// protects.
     /// [Example](Lock)
     #[must_use]
-    pub const fn fence(&self) -> u64 {
+    pub const fn fence(&self) -> Revision {
         self.fence
     }
 
@@ -525,7 +525,7 @@ fn holder(first: &KeyValue) -> Holder {
 struct QueueView {
     queue: Queue,
     /// The entries, by create revision.
-    entries: BTreeMap<u64, KeyValue>,
+    entries: BTreeMap<Revision, KeyValue>,
     reported: Option<Option<Holder>>,
 }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_types::{
-    AdminRequest, AdminResponse, KeyValue, MAY_USE_VERSION, ManageRequest, ManageResponse,
+    AdminRequest, AdminResponse, KeyValue, LeaseId, MAY_USE_VERSION, ManageRequest, ManageResponse,
     NATIVE_LOCKS, Response, lock_queue,
 };
 
@@ -66,7 +66,7 @@ impl Queue {
     }
 
     /// Returns the key of the client with this lease.
-    pub(crate) fn entry(&self, lease: u64) -> Bytes {
+    pub(crate) fn entry(&self, lease: LeaseId) -> Bytes {
         let digits = match self.kind {
             Kind::Native => format!("{lease:0LEASE_ID_DIGITS$x}"),
             Kind::Etcd => format!("{lease:x}"),

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_types::{
-    BackupChange, CLIENT_FRAME_BYTES, Change, Import, IncarnationOrigin, LEASE_HOLD, Response,
-    WriteOperation, decode_budget,
+    BackupChange, CLIENT_FRAME_BYTES, Change, Import, IncarnationOrigin, LEASE_HOLD, LeaseId,
+    Response, Revision, WriteOperation, decode_budget,
 };
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use super::{FIRST_REVISION, ImportError, replay::replay};
+use super::{ImportError, replay::replay};
 use crate::{Client, Effect, Error, ErrorKind, KEY_BYTES_MAX};
 
 /// The approximate size of one import command.
@@ -34,18 +34,18 @@ pub const HOLD_TTL: Duration = Duration::from_secs(60 * 60);
 
 /// The copied leases and their TTLs. Their owners are still connected to etcd, so the import keeps them alive: with the
 /// [`LEASE_HOLD`], which is among them, and with renewals, because a leader of release 0.3.0 ignores that.
-type Leases = Arc<Mutex<BTreeMap<u64, Duration>>>;
+type Leases = Arc<Mutex<BTreeMap<LeaseId, Duration>>>;
 
 /// An import in progress.
 #[derive(Debug)]
 pub struct Copy {
     kv: Client,
     /// The cluster's current revision.
-    stored: u64,
+    stored: Revision,
     waiting: Vec<Change>,
     bytes: usize,
     /// etcd's compaction revision.
-    oldest: u64,
+    oldest: Revision,
     leases: Leases,
     renewing: AbortHandle,
     has_incarnation: bool,
@@ -67,7 +67,7 @@ async fn renew(kv: Client, leases: Leases) {
             continue;
         }
         renewed = Instant::now();
-        let ids: Vec<u64> = leases.lock().keys().copied().collect();
+        let ids: Vec<LeaseId> = leases.lock().keys().copied().collect();
         for ids in ids.chunks(10_000) {
             // A failed renewal is retried in the next round.
             drop(kv.keep_alive(ids).await);
@@ -95,7 +95,7 @@ pub(super) fn size(changes: &[Change]) -> usize {
 
 impl Copy {
     /// Starts a copy into a cluster that is at revision `stored`.
-    pub fn new(kv: Client, stored: u64) -> Self {
+    pub fn new(kv: Client, stored: Revision) -> Self {
         let leases = Leases::default();
         let renewing = kv_runtime::spawn(renew(kv.clone(), Arc::clone(&leases))).abort_handle();
         Self {
@@ -103,7 +103,7 @@ impl Copy {
             stored,
             waiting: Vec::new(),
             bytes: 0,
-            oldest: 1,
+            oldest: Revision::FIRST,
             leases,
             renewing,
             has_incarnation: false,
@@ -119,7 +119,7 @@ impl Copy {
     }
 
     /// Returns the last revision stored.
-    pub const fn revision(&self) -> u64 {
+    pub const fn revision(&self) -> Revision {
         self.stored
     }
 
@@ -127,12 +127,12 @@ impl Copy {
         &self.kv
     }
 
-    pub(crate) const fn set_oldest(&mut self, oldest: u64) {
+    pub(crate) const fn set_oldest(&mut self, oldest: Revision) {
         self.oldest = oldest;
     }
 
     /// Returns whether the lease has been copied.
-    pub fn has_lease(&self, id: u64) -> bool {
+    pub fn has_lease(&self, id: LeaseId) -> bool {
         self.leases.lock().contains_key(&id)
     }
 
@@ -157,14 +157,14 @@ impl Copy {
     ///
     /// # Errors
     /// A request to the cluster fails.
-    pub async fn add_lease(&self, id: u64, ttl: Duration) -> Result<(), ImportError> {
+    pub async fn add_lease(&self, id: LeaseId, ttl: Duration) -> Result<(), ImportError> {
         if !self.has_lease(LEASE_HOLD) {
             self.hold_leases().await?;
         }
         self.grant(id, ttl).await
     }
 
-    async fn grant(&self, id: u64, ttl: Duration) -> Result<(), ImportError> {
+    async fn grant(&self, id: LeaseId, ttl: Duration) -> Result<(), ImportError> {
         match self.kv.lease(ttl).id(id).await {
             Ok(_lease) => {}
             // An earlier attempt succeeded, but its response was lost.
@@ -176,7 +176,7 @@ impl Copy {
     }
 
     /// Returns the ids of the copied leases.
-    pub fn lease_ids(&self) -> BTreeSet<u64> {
+    pub fn lease_ids(&self) -> BTreeSet<LeaseId> {
         self.leases.lock().keys().copied().filter(|id| *id != LEASE_HOLD).collect()
     }
 
@@ -184,7 +184,7 @@ impl Copy {
     ///
     /// # Errors
     /// A request to the cluster fails.
-    pub async fn drop_leases(&self, ids: &BTreeSet<u64>) -> Result<(), ImportError> {
+    pub async fn drop_leases(&self, ids: &BTreeSet<LeaseId>) -> Result<(), ImportError> {
         let revoked = stream::iter(ids).map(async |id| {
             self.leases.lock().remove(id);
             match self.kv.revoke_lease(*id).await {
@@ -204,7 +204,7 @@ impl Copy {
     pub async fn add(&mut self, changes: Vec<Change>) -> Result<(), ImportError> {
         let more = batched_bytes(&changes);
         if self.bytes + more > BATCH_BYTES {
-            self.store(0).await?;
+            self.store(Revision::ZERO).await?;
         }
         self.bytes += more;
         self.waiting.extend(changes);
@@ -215,8 +215,8 @@ impl Copy {
     ///
     /// # Errors
     /// A request to the cluster fails.
-    pub async fn store(&mut self, revision: u64) -> Result<(), ImportError> {
-        if self.stored == FIRST_REVISION && !std::mem::replace(&mut self.has_incarnation, true) {
+    pub async fn store(&mut self, revision: Revision) -> Result<(), ImportError> {
+        if self.stored == Revision::FIRST && !std::mem::replace(&mut self.has_incarnation, true) {
             self.begin_incarnation().await?;
         }
         let changes = std::mem::take(&mut self.waiting);
@@ -234,11 +234,12 @@ impl Copy {
 
     /// Writes one revision, even if it deletes more keys than a command can list.
     async fn store_revision(&mut self, changes: &[Change]) -> Result<(), ImportError> {
-        let (refusal, revision) = match (self.import(changes, 0).await, changes.first()) {
-            (Err(error), Some(first)) if error.is_too_large() => (error, first.revision),
-            (imported, _) => return imported,
-        };
-        self.import(&[], revision.saturating_sub(1)).await?;
+        let (refusal, revision) =
+            match (self.import(changes, Revision::ZERO).await, changes.first()) {
+                (Err(error), Some(first)) if error.is_too_large() => (error, first.revision),
+                (imported, _) => return imported,
+            };
+        self.import(&[], revision - 1).await?;
         if !replay(&self.kv, changes).await? {
             return Err(refusal);
         }
@@ -247,7 +248,7 @@ impl Copy {
         if self.has_lease(LEASE_HOLD) { self.hold_leases().await } else { Ok(()) }
     }
 
-    async fn import(&mut self, changes: &[Change], revision: u64) -> Result<(), ImportError> {
+    async fn import(&mut self, changes: &[Change], revision: Revision) -> Result<(), ImportError> {
         let last = changes.last().map_or(self.stored, |it| it.revision).max(revision);
         if last == self.stored {
             return Ok(());
@@ -260,7 +261,11 @@ impl Copy {
             self.stored = last;
             return Ok(());
         }
-        let revision = if let Response::Refused { revision, .. } = response { revision } else { 0 };
+        let revision = if let Response::Refused { revision, .. } = response {
+            revision
+        } else {
+            Revision::ZERO
+        };
         Err(ImportError::refused(
             format!("somebody wrote to this cluster at revision {revision}"),
             "import into a new cluster again, and keep programs away from it until the end",
@@ -270,14 +275,16 @@ impl Copy {
     /// Keeps the cluster from reusing lease ids and auth revisions of the source.
     async fn begin_incarnation(&self) -> Result<(), ImportError> {
         let incarnation = self.kv.new_incarnation(IncarnationOrigin::Import, 0).await;
-        let begin = BackupChange::Begin { incarnation, revision: 0 };
+        let begin = BackupChange::Begin { incarnation, revision: Revision::ZERO };
         self.kv.change_backups(begin).await.map(drop).map_err(ImportError::Write)
     }
 
     /// Fails if the changes of a revision are beyond the cluster's limits. Stores nothing, as no store is at revision 0.
     pub(crate) async fn check(&self, changes: Vec<Change>) -> Result<(), ImportError> {
         let Some(revision) = changes.last().map(|it| it.revision) else { return Ok(()) };
-        self.send(Import { after: 0, changes, revision, oldest: 1 }).await.map(drop)
+        self.send(Import { after: Revision::ZERO, changes, revision, oldest: Revision::FIRST })
+            .await
+            .map(drop)
     }
 
     async fn send(&self, import: Import) -> Result<Response, ImportError> {

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use futures::future::try_join_all;
 use kv_runtime::spawn_blocking;
-use kv_types::{Change, ChangeLog};
+use kv_types::{Change, ChangeLog, Revision};
 use tokio::sync::mpsc;
 
+use super::ImportError;
 use super::copy::{BATCH_BYTES, Copy, IN_FLIGHT, batched_bytes, size};
 use super::pruned::Pruned;
 use super::state_hash::{StateHash, item_hash};
-use super::{FIRST_REVISION, ImportError};
 use crate::{KEY_BYTES_MAX, all};
 
 /// The number of batches to read ahead.
@@ -44,7 +44,7 @@ fn extremes(log: &dyn ChangeLog) -> io::Result<[Vec<Change>; 2]> {
 }
 
 /// Returns the hash of the items that a copy holds at `revision`.
-fn hash_at(log: &dyn ChangeLog, revision: u64) -> io::Result<Wrapping<u64>> {
+fn hash_at(log: &dyn ChangeLog, revision: Revision) -> io::Result<Wrapping<u64>> {
     let mut state = StateHash::default();
     log.for_each_revision(&mut |changes| {
         changes.iter().filter(|it| it.revision <= revision).try_for_each(|it| state.add(it))
@@ -85,7 +85,7 @@ impl Copy {
         warn: impl FnOnce(String),
     ) -> Result<Arc<dyn ChangeLog>, ImportError> {
         let mut pruned = self.fit(Pruned::new(log)).await?;
-        if self.revision() != FIRST_REVISION {
+        if self.revision() != Revision::FIRST {
             pruned = self.check_resumable(pruned, name).await?;
         }
         if pruned.oldest() > log.oldest() {

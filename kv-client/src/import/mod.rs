@@ -17,9 +17,6 @@ use kv_types::{AccessBackup, AccessChange, ChangeLog, RestoreMode, WriteOperatio
 pub use self::copy::{Copy, HOLD_TTL};
 use crate::{Client, Effect, Error, ErrorKind};
 
-/// The revision of a new store.
-pub const FIRST_REVISION: u64 = 1;
-
 /// The reason why an import failed.
 #[derive(Debug)]
 pub enum ImportError {

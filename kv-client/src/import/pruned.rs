@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_types::{Change, ChangeLog};
+use kv_types::{Change, ChangeLog, LeaseId, Revision};
 
 use super::copy::size;
 use crate::KEY_BYTES_MAX;
@@ -15,8 +15,8 @@ use crate::KEY_BYTES_MAX;
 pub(super) struct Pruned {
     source: Arc<dyn ChangeLog>,
     /// For each key, the last revision whose change is left out.
-    omitted: HashMap<Bytes, u64>,
-    oldest: u64,
+    omitted: HashMap<Bytes, Revision>,
+    oldest: Revision,
 }
 
 impl Pruned {
@@ -38,7 +38,7 @@ impl Pruned {
                     unfit.insert(key.clone());
                 }
                 if was_unfit || is_unfit && now.is_none() {
-                    self.omitted.insert(key, revision.saturating_sub(now.is_some().into()));
+                    self.omitted.insert(key, revision - u64::from(now.is_some()));
                     self.oldest = self.oldest.max(revision);
                 }
             }
@@ -47,12 +47,12 @@ impl Pruned {
     }
 
     /// Returns whether the version that `key` has at `revision` is left out.
-    fn omits(&self, key: &Bytes, revision: u64) -> bool {
+    fn omits(&self, key: &Bytes, revision: Revision) -> bool {
         self.omitted.get(key).is_some_and(|last| revision <= *last)
     }
 
     /// Keeps the changes of a key that the cluster has at `revision`, so that its deletion is not missed.
-    pub(super) fn keep(&mut self, key: &Bytes, revision: u64) {
+    pub(super) fn keep(&mut self, key: &Bytes, revision: Revision) {
         if self.omits(key, revision) {
             self.omitted.remove(key);
         }
@@ -60,11 +60,11 @@ impl Pruned {
 }
 
 impl ChangeLog for Pruned {
-    fn oldest(&self) -> u64 {
+    fn oldest(&self) -> Revision {
         self.oldest
     }
 
-    fn leases(&self) -> &[(u64, Duration)] {
+    fn leases(&self) -> &[(LeaseId, Duration)] {
         self.source.leases()
     }
 

@@ -2,8 +2,8 @@
 
 use futures::StreamExt as _;
 use kv_types::{
-    Change, Check, Compare, CompareKeys, KeyRange, Relation, Response, STANDBY_MARKER, Transaction,
-    TransactionOperation, WriteOperation,
+    Change, Check, Compare, CompareKeys, KeyRange, LeaseId, Relation, Response, STANDBY_MARKER,
+    Transaction, TransactionOperation, WriteOperation,
 };
 
 use super::ImportError;
@@ -58,7 +58,7 @@ pub(super) async fn replay(kv: &Client, changes: &[Change]) -> Result<bool, Impo
             Err(ImportError::Write(error))
         }
         // The keys of a lease may be scattered over any number of ranges.
-        Err(_) if share_lease && sample.lease != 0 => {
+        Err(_) if share_lease && sample.lease != LeaseId::NONE => {
             let revoked = kv.revoke_lease(sample.lease).await.map_err(ImportError::Write)?;
             Ok((revoked.revision, revoked.count) == (first.revision, deleted.len() as u64))
         }

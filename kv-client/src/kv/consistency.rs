@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kv_types::Revision;
+
 /// The consistency of a read: how recent its result must be. Every response includes the revision of the store.
 ///
 /// ```
@@ -31,7 +33,7 @@ pub enum Consistency {
     /// At least as recent as anything that this client or its clones have read or written.
     Session,
     /// At least as recent as this revision; if necessary, the node waits for it.
-    AtLeast(u64),
+    AtLeast(Revision),
     /// Reads the node's own copy immediately, however old it is.
     Stale {
         /// Fail with [`ErrorKind::TooStale`](crate::ErrorKind::TooStale) unless the read sees every write that was
@@ -49,11 +51,11 @@ pub(crate) struct SeenRevision {
 }
 
 impl SeenRevision {
-    pub(crate) fn observe(&self, revision: u64, cluster: u64) {
+    pub(crate) fn observe(&self, revision: Revision, cluster: u64) {
         self.forget_others(cluster);
         // Load first, so that responses with an older revision do not take the cache line for writing.
-        if self.revision.load(Ordering::Relaxed) < revision {
-            self.revision.fetch_max(revision, Ordering::Relaxed);
+        if self.revision.load(Ordering::Relaxed) < revision.0 {
+            self.revision.fetch_max(revision.0, Ordering::Relaxed);
         }
     }
 
@@ -71,7 +73,7 @@ impl SeenRevision {
         match consistency {
             Consistency::Linearizable => kv_types::Consistency::Linearizable,
             Consistency::Session => {
-                kv_types::Consistency::AtLeast(self.revision.load(Ordering::Relaxed))
+                kv_types::Consistency::AtLeast(Revision(self.revision.load(Ordering::Relaxed)))
             }
             Consistency::AtLeast(revision) => kv_types::Consistency::AtLeast(revision),
             Consistency::Stale { max_age } => kv_types::Consistency::stale(max_age),

@@ -6,7 +6,7 @@
 use std::future::pending;
 use std::time::Duration;
 
-use kv_types::{Change, Fault, KeyValue, Response, WatchRequest};
+use kv_types::{Change, Fault, KeyValue, Response, Revision, WatchRequest};
 use tokio::time::sleep;
 
 use crate::net::backoff;
@@ -26,9 +26,9 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A step of a feed. Each brings it up to `revision`.
 pub(crate) enum Update {
     /// All keys of the ranges, in order.
-    State { revision: u64, items: Vec<KeyValue> },
+    State { revision: Revision, items: Vec<KeyValue> },
     /// The changes since the last step, if any.
-    Changes { revision: u64, changes: Vec<Change> },
+    Changes { revision: Revision, changes: Vec<Change> },
 }
 
 /// What a feed delivers next.
@@ -37,11 +37,11 @@ enum Position {
     /// It has not started.
     Unknown,
     /// The revision at which it has started, without changes.
-    Started(u64),
+    Started(Revision),
     /// The state at a revision, or else the current one.
-    State(Option<u64>),
+    State(Option<Revision>),
     /// The changes after a revision.
-    After(u64),
+    After(Revision),
 }
 
 /// The updates of a [`Watch`]. Its methods are cancel safe.
@@ -66,7 +66,7 @@ impl Feed {
     }
 
     /// Continues with the changes after a revision that the caller has read.
-    pub(crate) const fn skip_to(&mut self, revision: u64) {
+    pub(crate) const fn skip_to(&mut self, revision: Revision) {
         self.position = Position::After(revision);
     }
 
@@ -80,7 +80,7 @@ impl Feed {
     async fn locate(&self) -> Result<(Position, u64)> {
         let Watch { client, from, initial_state, resync, .. } = &self.watch;
         let cluster = client.directory().cluster_number();
-        let after = |first: u64| (Position::After(first.saturating_sub(1)), self.cluster);
+        let after = |first: Revision| (Position::After(first - 1), self.cluster);
         Ok(match *from {
             Some(Point::Revision(first)) => after(first),
             Some(Point::Time(time)) => match client.revision_since(time).await {
@@ -133,7 +133,7 @@ impl Feed {
     }
 
     /// Returns the changes after a revision, waiting up to `wait` for any.
-    async fn poll(&self, after: u64, wait: Duration) -> Result<Update> {
+    async fn poll(&self, after: Revision, wait: Duration) -> Result<Update> {
         let Watch { client, ranges, previous, .. } = &self.watch;
         if self.cluster != client.directory().cluster_number() {
             return Err(recreated());
@@ -157,7 +157,7 @@ impl Feed {
     }
 
     /// Reads the ranges at `revision`, or at the current one if that is not possible.
-    async fn read_state(&mut self, revision: Option<u64>) -> Result<Update> {
+    async fn read_state(&mut self, revision: Option<Revision>) -> Result<Update> {
         let cluster = self.watch.client.directory().cluster_number();
         if let Some(revision) = revision.filter(|_| cluster == self.cluster) {
             match self.state_at(revision).await {
@@ -174,7 +174,7 @@ impl Feed {
         .await
     }
 
-    async fn state_at(&self, revision: u64) -> Result<Update> {
+    async fn state_at(&self, revision: Revision) -> Result<Update> {
         let mut items = Vec::new();
         for range in &self.watch.ranges {
             let first = self.watch.client.range(range.clone());

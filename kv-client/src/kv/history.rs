@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use kv_types::{
-    AdminRequest, AdminResponse, Change, Response, STAMPS_MAX, WireStamp, from_unix_ms,
+    AdminRequest, AdminResponse, Change, Response, Revision, STAMPS_MAX, WireStamp, from_unix_ms,
     units::show_utc, unix_ms,
 };
 
@@ -31,7 +31,7 @@ pub struct Stamp {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Point {
     /// A revision.
-    Revision(u64),
+    Revision(Revision),
     /// The last revision at or before a time.
     Time(SystemTime),
 }
@@ -72,7 +72,10 @@ impl Client {
     ///
     /// # Errors
     /// Fails like a linearizable read.
-    pub async fn stamps_of(&self, revisions: impl IntoIterator<Item = u64>) -> Result<Vec<Stamp>> {
+    pub async fn stamps_of(
+        &self,
+        revisions: impl IntoIterator<Item = Revision>,
+    ) -> Result<Vec<Stamp>> {
         let changes = revisions.into_iter().map(|revision| (revision, Bytes::new())).collect();
         self.look_up_stamps(changes).await
     }
@@ -91,7 +94,7 @@ impl Client {
     /// # Errors
     /// [`ErrorKind::Compacted`] if the history does not reach back to that time, [`ErrorKind::Unsupported`] if it has no
     /// times, and the errors of a linearizable read.
-    pub async fn revision_at(&self, time: SystemTime) -> Result<u64> {
+    pub async fn revision_at(&self, time: SystemTime) -> Result<Revision> {
         let response = self.administer(AdminRequest::RevisionAt { unix_ms: unix_ms(time) }).await?;
         let Response::Admin(AdminResponse::RevisionAt { revision, oldest_unix_ms }) = response
         else {
@@ -137,7 +140,7 @@ impl Client {
     ///
     /// # Errors
     /// The point lies outside the history.
-    pub async fn revision_of(&self, point: Option<Point>) -> Result<Option<u64>> {
+    pub async fn revision_of(&self, point: Option<Point>) -> Result<Option<Revision>> {
         match point {
             None => Ok(None),
             Some(Point::Revision(revision)) => Ok(Some(revision)),
@@ -149,12 +152,12 @@ impl Client {
     ///
     /// # Errors
     /// The time lies outside the history.
-    pub async fn revision_since(&self, time: SystemTime) -> Result<u64> {
+    pub async fn revision_since(&self, time: SystemTime) -> Result<Revision> {
         let before = time.checked_sub(Duration::from_millis(1)).unwrap_or(time);
         Ok(self.revision_at(before).await? + 1)
     }
 
-    async fn look_up_stamps(&self, changes: Vec<(u64, Bytes)>) -> Result<Vec<Stamp>> {
+    async fn look_up_stamps(&self, changes: Vec<(Revision, Bytes)>) -> Result<Vec<Stamp>> {
         let mut all = Vec::with_capacity(changes.len());
         for changes in changes.chunks(STAMPS_MAX) {
             match self.administer(AdminRequest::Stamps { changes: changes.to_vec() }).await {

@@ -3,7 +3,7 @@
 use std::str;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use kv_types::{KeyValue, ValueError};
+use kv_types::{KeyValue, Revision, ValueError};
 
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -72,7 +72,7 @@ impl Client {
     pub async fn put_many<K: IntoBytes, V: IntoBytes>(
         &self,
         pairs: impl IntoIterator<Item = (K, V)>,
-    ) -> Result<u64> {
+    ) -> Result<Revision> {
         let puts = pairs.into_iter().map(|(key, value)| transaction::put(key, value));
         Ok(self.txn().then(puts).commit().await?.revision)
     }
@@ -131,7 +131,7 @@ impl Client {
 /// Returns the first error of a read.
 pub async fn read_together(
     reads: Vec<Get>,
-    revision: Option<u64>,
+    revision: Option<Revision>,
 ) -> Result<Vec<Option<KeyValue>>> {
     let mut reads = reads.into_iter();
     let Some(mut first) = reads.next() else { return Ok(Vec::new()) };

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_types::{
-    Check, Compare, CompareKeys, KeyRange, KeyValue, Relation, Response, Transaction,
-    TransactionOperation, WriteOperation, ttl::Ttls,
+    Check, Compare, CompareKeys, KeyRange, KeyValue, LeaseId, Relation, Response, Revision,
+    Transaction, TransactionOperation, WriteOperation, ttl::Ttls,
 };
 
 use crate::client::Client;
@@ -50,7 +50,7 @@ use crate::kv::ttl::checked_ms;
 pub struct Attempt {
     pub(crate) client: Client,
     /// The revision that all reads see.
-    revision: u64,
+    revision: Revision,
     read: BTreeMap<Bytes, Read>,
     ranges: Vec<KeyRange>,
     /// The new values; `None` to delete the key.
@@ -64,8 +64,8 @@ pub struct Attempt {
 #[derive(Clone, Copy, Default, Debug)]
 struct Read {
     /// The revision of its last change.
-    revision: u64,
-    lease: u64,
+    revision: Revision,
+    lease: LeaseId,
 }
 
 impl From<&KeyValue> for Read {
@@ -143,7 +143,7 @@ impl Attempt {
 
     /// Returns the revision that this run reads at. [Example](Self)
     #[must_use]
-    pub const fn revision(&self) -> u64 {
+    pub const fn revision(&self) -> Revision {
         self.revision
     }
 
@@ -178,12 +178,12 @@ impl Attempt {
             };
             check_value(&value)?;
             let lease = match lifetime {
-                Lifetime::Never => 0,
-                Lifetime::Kept => self.read.get(&key).map_or(0, |read| read.lease),
+                Lifetime::Never => LeaseId::NONE,
+                Lifetime::Kept => self.read.get(&key).map_or(LeaseId::NONE, |read| read.lease),
                 Lifetime::Lease(id) => id,
                 Lifetime::Ttl(ttl) => {
                     ttls.0.push((key.clone(), checked_ms(ttl)?));
-                    0
+                    LeaseId::NONE
                 }
             };
             then.push(TransactionOperation::Put { key, value, lease, return_previous: false });

@@ -9,8 +9,8 @@
 use std::time::Duration;
 
 use kv_types::{
-    Check, Compare, CompareKeys, KeyRange, KeyValue, Nested, Projection, Relation, Response,
-    Transaction, TransactionOperation, TransactionResult, WriteOperation,
+    Check, Compare, CompareKeys, KeyRange, KeyValue, LeaseId, Nested, Projection, Relation,
+    Response, Revision, Transaction, TransactionOperation, TransactionResult, WriteOperation,
 };
 
 use crate::client::Client;
@@ -35,10 +35,10 @@ use crate::kv::txn_ordered::{convert_results, ordered};
 ///     job().value("new"),
 ///     job().value_is(Relation::Less, "old"),
 ///     job().revision(written.revision),
-///     job().revision_is(Relation::Greater, 1),
+///     job().revision_is(Relation::Greater, kv_client::Revision::FIRST),
 ///     job().created_is(Relation::Equal, written.revision),
 ///     job().version_is(Relation::Less, 2),
-///     job().lease(0),
+///     job().lease(kv_client::LeaseId::NONE),
 ///     key("job/2").absent(),
 /// ];
 /// assert!(kv.txn().when(known).commit().await?.succeeded);
@@ -102,19 +102,19 @@ impl Subject {
 
     /// Requires the key to have been last changed at `revision`. [Example](Self)
     #[must_use]
-    pub fn revision(self, revision: u64) -> Compare {
+    pub fn revision(self, revision: Revision) -> Compare {
         self.revision_is(Relation::Equal, revision)
     }
 
     /// Compares the revision of the key's last change with `revision`. [Example](Self)
     #[must_use]
-    pub fn revision_is(self, relation: Relation, revision: u64) -> Compare {
+    pub fn revision_is(self, relation: Relation, revision: Revision) -> Compare {
         self.check(Check::ModRevision(relation, revision))
     }
 
     /// Compares the revision that created the key with `revision`. [Example](Self)
     #[must_use]
-    pub fn created_is(self, relation: Relation, revision: u64) -> Compare {
+    pub fn created_is(self, relation: Relation, revision: Revision) -> Compare {
         self.check(Check::CreateRevision(relation, revision))
     }
 
@@ -126,7 +126,7 @@ impl Subject {
 
     /// Requires the key to be attached to this lease; 0 for none. [Example](Self)
     #[must_use]
-    pub fn lease(self, lease: u64) -> Compare {
+    pub fn lease(self, lease: LeaseId) -> Compare {
         self.check(Check::Lease(Relation::Equal, lease))
     }
 }
@@ -169,7 +169,12 @@ pub const fn as_sent(operation: &Operation) -> &TransactionOperation {
 /// [Example](Operation)
 pub fn put(key: impl IntoBytes, value: impl IntoBytes) -> Operation {
     let (key, value) = (key.into_bytes(), value.into_bytes());
-    Operation(TransactionOperation::Put { key, value, lease: 0, return_previous: false })
+    Operation(TransactionOperation::Put {
+        key,
+        value,
+        lease: LeaseId::NONE,
+        return_previous: false,
+    })
 }
 
 /// Deletes a key.
@@ -259,7 +264,7 @@ impl Operation {
 
     /// Attaches the key of a put to a lease by its id. [Example](Self::lease)
     #[must_use]
-    pub fn lease_id(mut self, id: u64) -> Self {
+    pub fn lease_id(mut self, id: LeaseId) -> Self {
         if let TransactionOperation::Put { lease, .. } = &mut self.0 {
             *lease = id;
         }
@@ -356,7 +361,7 @@ pub struct Committed {
     /// True if all conditions held.
     pub succeeded: bool,
     /// The revision of its writes; if it wrote nothing, the current revision of the store.
-    pub revision: u64,
+    pub revision: Revision,
     /// The results of the operations that were applied, in their order.
     pub results: Vec<OperationResult>,
 }
@@ -509,7 +514,11 @@ impl Txn {
     }
 }
 
-fn committed(revision: u64, result: TransactionResult, request: &Transaction) -> Result<Committed> {
+fn committed(
+    revision: Revision,
+    result: TransactionResult,
+    request: &Transaction,
+) -> Result<Committed> {
     let operations = if result.succeeded { &request.then } else { &request.otherwise };
     let results = result.results.into_iter().zip(operations).map(|(response, operation)| {
         Ok(match response {

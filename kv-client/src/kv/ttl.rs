@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_types::ttl::{Ttls, check_ttl};
-use kv_types::{Growing, ManageRequest, ManageResponse, Response, WriteOperation};
+use kv_types::{
+    Growing, LeaseId, ManageRequest, ManageResponse, Response, Revision, WriteOperation,
+};
 
 use crate::admin::limits::unexpected;
 use crate::client::Client;
@@ -80,13 +82,17 @@ pub trait LeaseHistory {
     /// Returns the TTLs of the leases that the revisions after `after` and up to `upto` have created, even if those have ended.
     fn created_leases(
         &self,
-        after: u64,
-        upto: u64,
-    ) -> impl Future<Output = Result<BTreeMap<u64, u64>>> + Send;
+        after: Revision,
+        upto: Revision,
+    ) -> impl Future<Output = Result<BTreeMap<LeaseId, u64>>> + Send;
 }
 
 impl LeaseHistory for Client {
-    async fn created_leases(&self, mut after: u64, upto: u64) -> Result<BTreeMap<u64, u64>> {
+    async fn created_leases(
+        &self,
+        mut after: Revision,
+        upto: Revision,
+    ) -> Result<BTreeMap<LeaseId, u64>> {
         let mut ttls_ms = BTreeMap::new();
         while after < upto {
             let response = self.manage(ManageRequest::CreatedLeases { after, upto }).await?;

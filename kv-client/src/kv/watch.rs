@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use futures::Stream;
 use futures::future::BoxFuture;
-use kv_types::{Change, KeyRange, KeyValue};
+use kv_types::{Change, KeyRange, KeyValue, Revision};
 
 use crate::client::Client;
 use crate::error::{ErrorKind, Result};
@@ -58,7 +58,7 @@ pub struct Watch {
     pub(super) resync: bool,
     pub(super) previous: bool,
     /// A revision that the store is known to have reached.
-    pub(super) settled: u64,
+    pub(super) settled: Revision,
 }
 
 /// An event of a watch.
@@ -87,28 +87,28 @@ pub enum WatchEvent {
     /// changes are no longer in the history.
     State {
         /// The revision of the store.
-        revision: u64,
+        revision: Revision,
         /// All keys of the ranges, in order.
         items: Vec<KeyValue>,
     },
     /// All changes made by one revision.
     Changes {
         /// The revision of the changes.
-        revision: u64,
+        revision: Revision,
         /// The changes, each key once: deletes by key, then puts in the order of their transaction.
         changes: Vec<Change>,
     },
     /// All changes up to this revision have been delivered.
     Progress {
         /// The revision that the watch has reached.
-        revision: u64,
+        revision: Revision,
     },
 }
 
 impl WatchEvent {
     /// Returns the revision up to which all changes have been delivered. [Example](Self)
     #[must_use]
-    pub const fn revision(&self) -> u64 {
+    pub const fn revision(&self) -> Revision {
         match self {
             Self::State { revision, .. }
             | Self::Changes { revision, .. }
@@ -127,12 +127,12 @@ impl Client {
             initial_state: false,
             resync: false,
             previous: false,
-            settled: 0,
+            settled: Revision::ZERO,
         }
     }
 
     /// Waits until the key that was created at this revision is deleted.
-    pub(crate) async fn wait_for_deletion(&self, key: &Bytes, created: u64) -> Result<()> {
+    pub(crate) async fn wait_for_deletion(&self, key: &Bytes, created: Revision) -> Result<()> {
         let is_same_key =
             |found: Option<&KeyValue>| found.is_some_and(|it| it.create_revision == created);
         let mut feed = Feed::new(self.watch(only(key)));
@@ -182,7 +182,7 @@ impl Watch {
     /// }
     /// # Ok(()) });
     /// ```
-    pub fn from_revision(mut self, revision: u64) -> Self {
+    pub fn from_revision(mut self, revision: Revision) -> Self {
         self.from = Some(Point::Revision(revision));
         self
     }
@@ -227,7 +227,7 @@ impl Watch {
 
     /// Declares that the store has reached `revision`, so that polls up to there need not wait for changes.
     /// For [tools](crate::tools).
-    pub const fn settled(mut self, revision: u64) -> Self {
+    pub const fn settled(mut self, revision: Revision) -> Self {
         self.settled = revision;
         self
     }

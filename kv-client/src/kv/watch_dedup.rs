@@ -58,10 +58,20 @@ mod tests {
     use std::future::pending;
     use std::sync::atomic::{AtomicU64, Ordering};
 
+    use kv_types::Revision;
+
     use super::*;
 
     fn request(after: u64) -> Poll {
-        (WatchRequest { ranges: vec![crate::all()], after, previous: false, wait_ms: 0 }, false)
+        (
+            WatchRequest {
+                ranges: vec![crate::all()],
+                after: Revision(after),
+                previous: false,
+                wait_ms: 0,
+            },
+            false,
+        )
     }
 
     #[tokio::test]

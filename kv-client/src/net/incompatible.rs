@@ -117,7 +117,7 @@ mod tests {
     use std::time::Duration;
 
     use futures::{FutureExt as _, StreamExt as _};
-    use kv_types::Request;
+    use kv_types::{Request, Revision};
     use tokio::time::{Instant, sleep, timeout};
 
     use super::*;
@@ -137,7 +137,7 @@ mod tests {
         for number in 0..5 {
             kv.put("key", number.to_string()).await?;
         }
-        let mut watch = kv.watch(prefix("key")).from_revision(7).open();
+        let mut watch = kv.watch(prefix("key")).from_revision(Revision(7)).open();
         fake.script(1, [Act::Never]);
         assert!(watch.next().now_or_never().is_none(), "nothing has happened");
         // The paused clock advances only when all tasks are idle, so the node has the request afterwards.
@@ -149,14 +149,14 @@ mod tests {
         assert_eq!(ended.expect_err("the cluster was replaced").kind(), ErrorKind::AnotherCluster);
         assert!(started.elapsed() < Duration::from_secs(1), "does not wait for the long poll");
         // Calls that do not depend on old revisions continue with the new cluster.
-        assert_eq!(kv.put("key", "new").await?.revision, 2);
+        assert_eq!(kv.put("key", "new").await?.revision, Revision(2));
         let read = kv.get("key").consistency(Consistency::Session).await?;
         assert!(read.is_some_and(|found| found.value == "new"), "reads its own write");
         let seen = fake.cluster.seen.lock();
         let Some(Request::Get(last)) = seen.last().map(|seen| &seen.request.request) else {
             panic!("a read came last")
         };
-        assert_eq!(last.consistency, kv_types::Consistency::AtLeast(2));
+        assert_eq!(last.consistency, kv_types::Consistency::AtLeast(Revision(2)));
         Ok(())
     }
 

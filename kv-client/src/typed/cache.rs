@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_types::Revision;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::AbortHandle;
@@ -108,7 +109,7 @@ impl<T> Cache<T> {
     /// # Errors
     /// If the client's timeout passes first: the error that keeps the cache from being updated, or else
     /// [`Timeout`](crate::ErrorKind::Timeout).
-    pub async fn wait_for_revision(&self, revision: u64) -> Result<Snapshot<T>> {
+    pub async fn wait_for_revision(&self, revision: Revision) -> Result<Snapshot<T>> {
         self.mirror.wait_for_revision(revision).await
     }
 

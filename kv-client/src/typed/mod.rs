@@ -16,6 +16,7 @@ use std::marker::PhantomData;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
+use kv_types::{LeaseId, Revision};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -149,7 +150,7 @@ pub struct Versioned<T> {
     /// The value.
     pub value: T,
     /// The revision that stored it, which [`replace`](Typed::replace) checks.
-    pub revision: u64,
+    pub revision: Revision,
 }
 
 /// An event of a watched keyspace.
@@ -167,7 +168,7 @@ pub enum TypedEvent<T> {
         /// The key, without the prefix.
         key: Bytes,
         /// The revision that deleted it.
-        revision: u64,
+        revision: Revision,
     },
 }
 
@@ -218,7 +219,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     ///
     /// # Errors
     /// Any write error.
-    pub async fn put(&self, key: impl IntoBytes, value: &T) -> Result<u64> {
+    pub async fn put(&self, key: impl IntoBytes, value: &T) -> Result<Revision> {
         let (key, bytes) = self.encode(key, value)?;
         Ok(self.put_bytes(&self.client, key, bytes).await?.revision)
     }
@@ -227,7 +228,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     ///
     /// # Errors
     /// Any write error.
-    pub async fn create(&self, key: impl IntoBytes, value: &T) -> Result<Option<u64>> {
+    pub async fn create(&self, key: impl IntoBytes, value: &T) -> Result<Option<Revision>> {
         let (key, bytes) = self.encode(key, value)?;
         Ok(revision_if_applied(self.put_bytes(&self.client, key, bytes).if_absent().await?))
     }
@@ -237,7 +238,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     ///
     /// # Errors
     /// Any write error.
-    pub async fn replace(&self, old: &Versioned<T>, new: &T) -> Result<Option<u64>> {
+    pub async fn replace(&self, old: &Versioned<T>, new: &T) -> Result<Option<Revision>> {
         let (key, bytes) = self.encode(&old.key, new)?;
         let client = self.client.start_call();
         if self.lifetime.is_some() {
@@ -249,7 +250,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
         let mut txn = client.txn();
         txn.fence.clone_from(&self.fence);
         let done = txn
-            .when([unchanged, key_of(&key).lease(0)])
+            .when([unchanged, key_of(&key).lease(LeaseId::NONE)])
             .then([put(&key, &bytes)])
             .otherwise([get(&key)])
             .commit()
@@ -351,7 +352,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     ///
     /// # Errors
     /// Any write error.
-    pub async fn delete_if_unchanged(&self, old: &Versioned<T>) -> Result<Option<u64>> {
+    pub async fn delete_if_unchanged(&self, old: &Versioned<T>) -> Result<Option<Revision>> {
         match self.delete_key(self.key(&old.key)).if_revision(old.revision).await? {
             Conditional::Applied(deleted) => Ok(Some(deleted.revision)),
             Conditional::Refused { .. } => Ok(None),
@@ -430,7 +431,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     }
 }
 
-fn revision_if_applied(put: Conditional) -> Option<u64> {
+fn revision_if_applied(put: Conditional) -> Option<Revision> {
     match put {
         Conditional::Applied(written) => Some(written.revision),
         Conditional::Refused { .. } => None,

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_types::Revision;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -37,7 +38,7 @@ pub(super) type Entry<T> = Result<Arc<Versioned<T>>>;
 /// # Ok(()) });
 /// ```
 pub struct Snapshot<T> {
-    pub(super) revision: u64,
+    pub(super) revision: Revision,
     /// The entries by key, without the prefix.
     pub(super) entries: Arc<BTreeMap<Bytes, Entry<T>>>,
 }
@@ -78,7 +79,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
 impl<T> Snapshot<T> {
     /// Returns the revision of the store that this snapshot shows. [Example](Self)
     #[must_use]
-    pub const fn revision(&self) -> u64 {
+    pub const fn revision(&self) -> Revision {
         self.revision
     }
 

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_types::Revision;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -93,7 +94,7 @@ impl<T> Mirror<T> {
         Ok(snapshot)
     }
 
-    pub(super) async fn wait_for_revision(&self, revision: u64) -> Result<Snapshot<T>> {
+    pub(super) async fn wait_for_revision(&self, revision: Revision) -> Result<Snapshot<T>> {
         let limit = self.shared.client.default_timeout();
         timeout(limit, self.catch_up(revision)).await.unwrap_or_else(|_elapsed| {
             let contents = self.contents.borrow();
@@ -109,7 +110,7 @@ impl<T> Mirror<T> {
         })
     }
 
-    async fn catch_up(&self, revision: u64) -> Result<Snapshot<T>> {
+    async fn catch_up(&self, revision: Revision) -> Result<Snapshot<T>> {
         let has_reached = |contents: &Contents<T>| {
             contents.snapshot.revision >= revision
                 && contents.cluster == self.shared.client.directory().cluster_number()

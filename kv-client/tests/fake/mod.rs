@@ -16,6 +16,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use kv_types::Revision;
 use kv_types::{
     AdminRequest, AdminResponse, BackupRequest, CLIENT_FRAME_BYTES, Fault, Growing, KeyValue,
     LoggedIn, Login, ManageRequest, ManageResponse, MemberChange, MemberStatus, NodeDescription,
@@ -116,7 +117,7 @@ struct Node {
 /// The stored keys, with their full history.
 #[derive(Debug, Default)]
 pub(crate) struct Store {
-    pub(crate) revision: u64,
+    pub(crate) revision: Revision,
     versions: BTreeMap<Bytes, Vec<(u64, Option<KeyValue>)>>,
     sessions: BTreeMap<u64, BTreeMap<u64, Response>>,
     next_session: u64,
@@ -182,7 +183,11 @@ impl Fake {
     }
 
     /// Applies membership changes and leadership transfers without validation.
-    fn administer(&self, request: AdminRequest, revision: u64) -> Result<AdminResponse, Fault> {
+    fn administer(
+        &self,
+        request: AdminRequest,
+        revision: Revision,
+    ) -> Result<AdminResponse, Fault> {
         let changes = match request {
             AdminRequest::Members => Vec::new(),
             AdminRequest::ChangeMembers { changes } => changes,
@@ -518,7 +523,7 @@ impl Native for Handler {
             return Ok(ManageResponse::AccessDigest(self.id));
         }
         let (reason, advice) = (NEEDS_REAL_NODE.to_owned(), String::new());
-        Err(Fault::Unsupported { node: self.id, reason, advice })
+        Err(Fault::Unsupported { node: NodeId::new(self.id).unwrap(), reason, advice })
     }
 
     async fn execute_with_ttls(
@@ -550,7 +555,7 @@ impl Handler {
 
     async fn handle(&self, request: TimedRequest) -> Result<Response, Fault> {
         if let Request::Admin(AdminRequest::Inspect { .. }) = request.request {
-            return Err(Fault::Timeout { node: self.id });
+            return Err(Fault::Timeout { node: NodeId::new(self.id).unwrap() });
         }
         let node = self.fake.node(self.id);
         self.fake.cluster.seen.lock().push(Seen { node: self.id, request: request.clone() });
@@ -595,7 +600,7 @@ impl Handler {
                 gate.acquire().await.expect("never closed").forget();
                 Box::pin(self.act(*then, request)).await
             }
-            Act::Lie => Ok(Response::Written { revision: 2, previous: None }),
+            Act::Lie => Ok(Response::Written { revision: Revision(2), previous: None }),
             Act::Never => std::future::pending().await,
         }
     }
@@ -609,16 +614,20 @@ impl Handler {
         let cluster = &self.fake.cluster;
         let mut store = cluster.store.lock();
         match request {
-            Request::Write(write) => store.write(write, self.id, cluster.value_limit),
+            Request::Write(write) => {
+                store.write(write, NodeId::new(self.id).unwrap(), cluster.value_limit)
+            }
             Request::Get(get) => {
-                let revision = store.read_revision(get.revision, self.id)?;
+                let revision = store
+                    .read_revision(get.revision.map(|it| it.0), NodeId::new(self.id).unwrap())?;
                 Ok(Response::Value {
                     revision: store.revision,
                     found: store.get(&get.key, revision),
                 })
             }
             Request::Range(range) => {
-                let revision = store.read_revision(range.revision, self.id)?;
+                let revision = store
+                    .read_revision(range.revision.map(|it| it.0), NodeId::new(self.id).unwrap())?;
                 let mut items = store.range(&range.range, revision);
                 if range.projection == Projection::Count {
                     return Ok(Response::Count { revision, count: items.len() as u64 });

@@ -1,6 +1,6 @@
 //! A status report for the unit tests of this crate, `kv-cli` and `kv-console`.
 
-use kv_types::{MemberStatus, NodeStatus, Role, StorageState};
+use kv_types::{MemberStatus, NodeStatus, Revision, Role, StorageState};
 
 /// Returns the status of a voter in a cluster of four.
 pub(crate) fn status(id: u64, role: Role, term: u64, leader: Option<u64>) -> NodeStatus {
@@ -20,7 +20,7 @@ pub(crate) fn status(id: u64, role: Role, term: u64, leader: Option<u64>) -> Nod
         voter: true,
         term,
         leader,
-        revision: 10 + id,
+        revision: Revision(10 + id),
         last_index: 0,
         commit_index: 0,
         applied_index: 0,

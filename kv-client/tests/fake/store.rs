@@ -5,30 +5,38 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use kv_types::{Condition, Fault, KeyRange, KeyValue, Response, WriteOperation, WriteRequest};
+use kv_types::{LeaseId, Revision};
+use raft_core::NodeId;
 
 use super::{NEEDS_REAL_NODE, Store};
 
 impl Store {
     pub(super) fn new() -> Self {
-        Self { revision: 1, next_session: 100, ..Self::default() }
+        Self { revision: Revision(1), next_session: 100, ..Self::default() }
     }
 
-    pub(super) fn read_revision(&self, wanted: Option<u64>, node: u64) -> Result<u64, Fault> {
+    pub(super) fn read_revision(
+        &self,
+        wanted: Option<u64>,
+        node: NodeId,
+    ) -> Result<Revision, Fault> {
         match wanted {
-            Some(requested) if requested > self.revision => {
-                Err(Fault::FutureRevision { node, requested, current: self.revision })
-            }
-            Some(requested) => Ok(requested),
+            Some(requested) if requested > self.revision.0 => Err(Fault::FutureRevision {
+                node,
+                requested: Revision(requested),
+                current: self.revision,
+            }),
+            Some(requested) => Ok(Revision(requested)),
             None => Ok(self.revision),
         }
     }
 
-    pub(super) fn get(&self, key: &[u8], revision: u64) -> Option<KeyValue> {
+    pub(super) fn get(&self, key: &[u8], revision: Revision) -> Option<KeyValue> {
         let versions = self.versions.get(key)?;
-        versions.iter().rev().find(|(at, _)| *at <= revision)?.1.clone()
+        versions.iter().rev().find(|(at, _)| *at <= revision.0)?.1.clone()
     }
 
-    pub(super) fn range(&self, range: &KeyRange, revision: u64) -> Vec<KeyValue> {
+    pub(super) fn range(&self, range: &KeyRange, revision: Revision) -> Vec<KeyValue> {
         let end = match &range.end {
             Some(end) if *end <= range.start => return Vec::new(),
             Some(end) => Bound::Excluded(end.clone()),
@@ -43,7 +51,7 @@ impl Store {
     pub(super) fn write(
         &mut self,
         write: WriteRequest,
-        node: u64,
+        node: NodeId,
         value_limit: usize,
     ) -> Result<Response, Fault> {
         if write.operation == WriteOperation::RegisterSession {
@@ -95,9 +103,9 @@ impl Store {
                     create_revision: current.as_ref().map_or(revision, |old| old.create_revision),
                     mod_revision: revision,
                     version: current.as_ref().map_or(1, |old| old.version + 1),
-                    lease: 0,
+                    lease: LeaseId::NONE,
                 };
-                self.versions.entry(key).or_default().push((revision, Some(item)));
+                self.versions.entry(key).or_default().push((revision.0, Some(item)));
                 Response::Written { revision, previous: current.filter(|_| return_previous) }
             }
             WriteOperation::Delete { key, condition, return_previous } => {
@@ -132,7 +140,7 @@ impl Store {
             self.revision += 1;
         }
         for key in &keys {
-            self.versions.entry(key.clone()).or_default().push((self.revision, None));
+            self.versions.entry(key.clone()).or_default().push((self.revision.0, None));
         }
         keys.len() as u64
     }

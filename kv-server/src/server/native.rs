@@ -139,7 +139,7 @@ impl NativeConnection {
         mut responses: Vec<Outcome<Response>>,
         memory: Charge,
     ) -> Vec<Outcome<Response>> {
-        fit_frame(self.service.view().id().get(), &mut responses);
+        fit_frame(self.service.view().id(), &mut responses);
         self.conn.account().hold_until_flushed(memory);
         responses
     }
@@ -165,8 +165,7 @@ impl NativeConnection {
 
     /// Rejects a batch beyond the connection's limit on requests in flight.
     pub(crate) fn reject(&self, batch: &mut dyn Iterator<Item = &TimedRequest>) -> Fault {
-        let (ctx, error) =
-            (self.ctx.load(), Overload::Connection.at(self.service.view().id().get()));
+        let (ctx, error) = (self.ctx.load(), Overload::Connection.at(self.service.view().id()));
         for timed in batch {
             self.service.reject(&ctx, Operation::of(&timed.request), &error);
         }

@@ -255,12 +255,12 @@ impl Server {
 
     fn log_start(&self, config: &ServerConfig) {
         let (view, report) = (self.service.view(), &self.node.report);
-        let node = view.id().get();
+        let node = view.id();
         for repaired in &report.mended {
-            tracing::error!(node, "{repaired}");
+            tracing::error!(node = node.get(), "{repaired}");
         }
         tracing::info!(
-            node,
+            node = node.get(),
             cluster = view.cluster_id().map(tracing::field::display),
             clients = %self.client_addr,
             peers = %self.peer_addr,
@@ -278,7 +278,7 @@ impl Server {
         );
         if self.node.is_joining && view.settings().members.peers.is_empty() {
             tracing::info!(
-                node,
+                node = node.get(),
                 "waiting for the leader to connect, which it does after `kvctl members add` has added this node"
             );
         }

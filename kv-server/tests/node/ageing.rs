@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use kv_client::{Client, ErrorKind, prefix};
+use kv_client::{Client, ErrorKind, Revision, prefix};
 use kv_test_client::{strict, value};
 use kv_testbed::{Cluster, Setup, eventually, until};
 use lsm_store::vfs::{Fault, FaultKind, FaultWhen, OpSet};
@@ -12,7 +12,7 @@ use tokio::time::{advance, sleep};
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-async fn is_readable(kv: &Client, revision: u64) -> bool {
+async fn is_readable(kv: &Client, revision: Revision) -> bool {
     let read = kv.get("key").at(revision).await;
     read.inspect_err(|error| assert_eq!(error.kind(), ErrorKind::Compacted, "{error}")).is_ok()
 }
@@ -91,7 +91,7 @@ fn footprint(cluster: &Cluster) -> [u64; 5] {
     let memory =
         engine.table_memory_bytes + engine.active_memtable_bytes + node.memory.total().used();
     let (disk, tasks) = (cluster.disk(1).files.used(), cluster.process(1).tasks() as u64);
-    [applied.revision - applied.oldest_revision, disk, memory, tasks, applied.sessions]
+    [applied.revision.since(applied.oldest_revision), disk, memory, tasks, applied.sessions]
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_client::Client;
+use kv_client::{Client, Revision};
 use kv_testbed::Setup;
 use tokio::time::sleep;
 
@@ -29,7 +29,7 @@ fn frozen_follower_catches_up() {
         // Long enough for its election timeout to expire.
         sleep(Duration::from_secs(2)).await;
         drop(pause);
-        assert_eq!(cluster.converged().await, 601);
+        assert_eq!(cluster.converged().await, Revision(601));
         assert_eq!(
             (cluster.leader().await, cluster.parts(lead).consensus.role().term),
             (lead, term)
@@ -46,7 +46,7 @@ fn restarted_node_catches_up_from_the_log() {
         let client = cluster.client_of(lead);
         put_many(&client, "while away", 3_000).await;
         cluster.restart(follower).await;
-        assert_eq!(cluster.converged().await, 3_001);
+        assert_eq!(cluster.converged().await, Revision(3_001));
     });
 }
 

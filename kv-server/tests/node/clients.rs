@@ -8,16 +8,17 @@ use futures::future::join_all;
 use kv_state::level::Level;
 use kv_testbed::{Setup, TIMEOUT, until};
 use kv_types::{
-    Consistency, Fault, KeyRange, Projection, RangeRequest, Request, Response, Role,
+    Consistency, Fault, KeyRange, Projection, RangeRequest, Request, Response, Revision, Role,
     WriteOperation, WriteRequest,
 };
+use raft_core::NodeId;
 
 #[test]
 fn single_node_serves_requests() {
     Setup::nodes(1).run_from_start(async |cluster| {
         let client = Native::connect(cluster, 1).await;
-        assert_eq!(revision(client.one(put("key-01", "content 01")).await), 2);
-        assert_eq!(revision(client.one(put("key-02", "content 02")).await), 3);
+        assert_eq!(revision(client.one(put("key-01", "content 01")).await), Revision(2));
+        assert_eq!(revision(client.one(put("key-02", "content 02")).await), Revision(3));
         let found = client.one(get("key-02", Consistency::Linearizable)).await;
         assert_eq!(value(found).as_deref(), Some(&b"content 02"[..]));
         let range = Request::Range(RangeRequest {
@@ -29,14 +30,17 @@ fn single_node_serves_requests() {
             consistency: Consistency::Linearizable,
         });
         match client.one(range).await {
-            Ok(Response::Page { items, more: false, revision: 3 }) => {
+            Ok(Response::Page { items, more: false, revision: Revision(3) }) => {
                 let keys: Vec<_> = items.into_iter().map(|item| item.key).collect();
                 assert_eq!(keys, ["key-02", "key-01"]);
             }
             other => panic!("expected a page: {other:?}"),
         }
         let status = client.status().await;
-        assert_eq!((status.role, status.leader, status.revision), (Role::Leader, Some(1), 3));
+        assert_eq!(
+            (status.role, status.leader, status.revision),
+            (Role::Leader, Some(1), Revision(3))
+        );
         assert_eq!((status.voter, status.members.len(), status.peers.len()), (true, 1, 0));
     });
 }
@@ -181,7 +185,7 @@ fn full_queue_rejects_writes_as_overloaded() {
         // An internal proposal may occupy one slot.
         assert!([(4, 6), (3, 7)].contains(&(taken.len(), refused.len())), "{refused:?}");
         for response in refused {
-            assert_matches!(response, Err(Fault::Saturated { node: 1, .. }));
+            assert_matches!(response, Err(Fault::Saturated { node, .. }) if node.get() == 1);
         }
         client.one(put("later", "x")).await.expect("the queue has capacity again");
     });
@@ -204,10 +208,10 @@ fn quorum_loss_allows_only_stale_reads() {
             "{alarms:?}"
         );
         let responses = client.batch(vec![put("key-02", "x")], Duration::from_millis(200)).await;
-        assert_eq!(responses, [Err(Fault::NoLeader { node: leader })]);
+        assert_eq!(responses, [Err(Fault::NoLeader { node: NodeId::new(leader).unwrap() })]);
         let reads = vec![get("key-01", Consistency::Linearizable)];
         let responses = client.batch(reads, Duration::from_millis(200)).await;
-        assert_eq!(responses, [Err(Fault::NoLeader { node: leader })]);
+        assert_eq!(responses, [Err(Fault::NoLeader { node: NodeId::new(leader).unwrap() })]);
         let found = client.one(get("key-01", STALE)).await;
         assert_eq!(value(found).as_deref(), Some(&b"content 01"[..]));
         until("the data exceeds its maximum age", async || {
@@ -222,9 +226,9 @@ fn quorum_loss_allows_only_stale_reads() {
 fn read_at_future_revision_times_out() {
     Setup::nodes(1).run(async |cluster| {
         let client = Native::connect(cluster, cluster.leader().await).await;
-        let reads = vec![get("key", Consistency::AtLeast(1_000_000))];
+        let reads = vec![get("key", Consistency::AtLeast(Revision(1_000_000)))];
         let responses = client.batch(reads, Duration::from_millis(50)).await;
-        assert_eq!(responses, [Err(Fault::Timeout { node: 1 })]);
+        assert_eq!(responses, [Err(Fault::Timeout { node: NodeId::new(1).unwrap() })]);
     });
 }
 

@@ -13,7 +13,9 @@ use etcd_wire::{
 use futures::{StreamExt as _, future::join_all};
 use kv_client::{Client, WatchEvent, WatchStream, prefix};
 use kv_testbed::{Cluster, Links, Setup, TIMEOUT, until};
-use kv_types::{Fault, Import, Request, Response, WatchRequest, WriteOperation, WriteRequest};
+use kv_types::{
+    Fault, Import, Request, Response, Revision, WatchRequest, WriteOperation, WriteRequest,
+};
 use tokio::time::{Instant, interval, timeout};
 
 use crate::{
@@ -28,7 +30,7 @@ async fn overflow_cache(kv: &Client) -> u64 {
     for number in 0..40 {
         kv.put(format!("bulk/{number}"), value.clone()).await.unwrap();
     }
-    kv.revision().await.unwrap()
+    kv.revision().await.unwrap().0
 }
 
 /// Returns the revision of the next change.
@@ -36,7 +38,7 @@ async fn next_change(events: &mut WatchStream) -> u64 {
     loop {
         let event = timeout(TIMEOUT, events.next()).await.unwrap().unwrap().unwrap();
         if let WatchEvent::Changes { revision, .. } = event {
-            return revision;
+            return revision.0;
         }
     }
 }
@@ -55,16 +57,16 @@ fn quiet_watches_survive_compactions() {
         let (requests, mut responses) = watch(&cluster.etcd(1).await).await;
         requests.send(Watching::Create(create("quiet"))).await.unwrap();
         assert!(next(&mut responses).await.created);
-        let mut events = kv.watch(prefix("quiet")).from_revision(2).open();
+        let mut events = kv.watch(prefix("quiet")).from_revision(Revision(2)).open();
         let native = kv_runtime::spawn(async move { next_change(&mut events).await });
 
-        kv.compact(overflow_cache(&kv).await).await.unwrap();
+        kv.compact(Revision(overflow_cache(&kv).await)).await.unwrap();
         kv.delete(prefix("bulk/")).await.unwrap();
         kv.compact(kv.put("other", "").await.unwrap().revision).await.unwrap();
 
         let written = kv.put("quiet", "").await.unwrap().revision;
-        assert_eq!(next_event(&mut responses).await.0, written);
-        assert_eq!(native.await.unwrap(), written);
+        assert_eq!(next_event(&mut responses).await.0, written.0);
+        assert_eq!(native.await.unwrap(), written.0);
     });
 }
 
@@ -84,7 +86,7 @@ fn watch_survives_compaction_and_cache_overflow_in_one_batch() {
         let write = |operation| Request::Write(WriteRequest { tag: None, operation });
         let mut batch: Vec<_> = (0..40).map(|number| put(format!("bulk/{number}"), "")).collect();
         batch.extend([put("quiet", ""), put("other", ""), put("other", "")]);
-        batch.push(write(WriteOperation::Compact { revision: before + 44 }));
+        batch.push(write(WriteOperation::Compact { revision: Revision(before + 44) }));
         assert!(node.batch(batch, TIMEOUT).await.iter().all(Result::is_ok));
         assert_eq!(next_event(&mut responses).await, (before + 42, true));
     });
@@ -96,7 +98,7 @@ fn quiet_native_watch_survives_compaction_and_rolling_restart() {
         let kv = cluster.client();
         let first = kv.put("quiet", "").await.unwrap().revision;
         let mut events = cluster.client().watch(prefix("quiet")).from_revision(first).open();
-        assert_eq!(next_change(&mut events).await, first);
+        assert_eq!(next_change(&mut events).await, first.0);
         let native = kv_runtime::spawn(async move { next_change(&mut events).await });
         // The first compaction leaves the watch exactly at the compaction revision.
         for writes in [1, 5] {
@@ -111,7 +113,7 @@ fn quiet_native_watch_survives_compaction_and_rolling_restart() {
             }
         }
         let written = kv.put("quiet", "").await.unwrap().revision;
-        assert_eq!(native.await.unwrap(), written);
+        assert_eq!(native.await.unwrap(), written.0);
     });
 }
 
@@ -127,13 +129,13 @@ fn cache_returns_no_compacted_previous_value() {
         let compacted = kv.put("k", "2").await.unwrap().revision;
         kv.compact(compacted).await.unwrap();
 
-        let start_revision = compacted.cast_signed();
+        let start_revision = compacted.0.cast_signed();
         let request = WatchCreateRequest { start_revision, prev_kv: true, ..create("k") };
         requests.send(Watching::Create(request)).await.unwrap();
         assert!(next(&mut responses).await.created);
-        assert_eq!(next_event(&mut responses).await, (compacted, false));
+        assert_eq!(next_event(&mut responses).await, (compacted.0, false));
         kv.put("k", "3").await.unwrap();
-        assert_eq!(next_event(&mut responses).await, (compacted + 1, true));
+        assert_eq!(next_event(&mut responses).await, ((compacted + 1).0, true));
     });
 }
 
@@ -153,7 +155,7 @@ fn follower_that_awaits_a_snapshot_returns_large_responses_to_writes() {
         let leader = cluster.leader().await;
         let (kv, lagging) = (cluster.client_of(leader), leader % 3 + 1);
         cluster.stop(lagging).await;
-        kv.compact(overflow_cache(&kv).await).await.unwrap();
+        kv.compact(Revision(overflow_cache(&kv).await)).await.unwrap();
         cluster.restart(lagging).await;
         let _pause = cluster.process(lagging).pause(Some("kv-snapshot"));
         let etcd = cluster.etcd(lagging).await;
@@ -167,7 +169,7 @@ fn follower_that_awaits_a_snapshot_returns_large_responses_to_writes() {
             assert_eq!(response.prev_kv.unwrap().value.len(), 1 << 20);
         });
         timeout(TIMEOUT, join_all(puts)).await.expect("no write waits for the snapshot");
-        assert_eq!(cluster.parts(lagging).state.applied().revision, 1);
+        assert_eq!(cluster.parts(lagging).state.applied().revision, Revision(1));
     });
 }
 
@@ -178,14 +180,14 @@ fn snapshot_cancels_only_overtaken_watches() {
         let kv = kv.connect().await.unwrap();
         kv.put("k", "").await.unwrap();
         cluster.stop(3).await;
-        kv.compact(overflow_cache(&kv).await).await.unwrap();
+        kv.compact(Revision(overflow_cache(&kv).await)).await.unwrap();
         let written = kv.put("k", "").await.unwrap().revision;
         cluster.stop(1).await;
         cluster.stop(2).await;
 
         cluster.restart(3).await;
         let (requests, mut responses) = watch(&cluster.etcd(3).await).await;
-        for start_revision in [written.cast_signed(), 3] {
+        for start_revision in [written.0.cast_signed(), 3] {
             let request = WatchCreateRequest { start_revision, ..create("k") };
             requests.send(Watching::Create(request)).await.unwrap();
             assert!(next(&mut responses).await.created);
@@ -197,9 +199,9 @@ fn snapshot_cancels_only_overtaken_watches() {
         let [served, cancelled] = both;
         assert_eq!(
             (cancelled.watch_id, cancelled.compact_revision),
-            (1, written.cast_signed() - 1)
+            (1, written.0.cast_signed() - 1)
         );
-        assert_eq!((served.canceled, revisions(&served)), (false, vec![written.cast_signed()]));
+        assert_eq!((served.canceled, revisions(&served)), (false, vec![written.0.cast_signed()]));
     });
 }
 
@@ -212,7 +214,7 @@ fn lease_grant_on_lagging_node_reports_current_revision() {
         let (node, value) = (Native::connect(cluster, leader).await, Bytes::from(vec![0; 1 << 20]));
         let mut written = 0;
         for _ in 0..40 {
-            written = revision(node.one(put("bulk", value.clone())).await);
+            written = revision(node.one(put("bulk", value.clone())).await).0;
         }
         cluster
             .network()
@@ -221,7 +223,10 @@ fn lease_grant_on_lagging_node_reports_current_revision() {
         let (channel, request) =
             (cluster.etcd(lagging).await, LeaseGrantRequest { ttl: 60, id: 0 });
         cluster.leader().await;
-        assert!(cluster.parts(lagging).state.applied().revision < written, "the node lags");
+        assert!(
+            cluster.parts(lagging).state.applied().revision < Revision(written),
+            "the node lags"
+        );
         let granted: LeaseGrantResponse =
             channel.ask("etcdserverpb.Lease/LeaseGrant", &request).await.unwrap();
         assert_eq!(granted.header.unwrap().revision, written.cast_signed());
@@ -239,7 +244,7 @@ fn watches_read_many_pages_of_compacted_history() {
             WatchCreateRequest { range_end: "bulk0".into(), prev_kv: true, ..create("bulk/") };
         requests.send(Watching::Create(all)).await.unwrap();
         assert!(next(&mut responses).await.created);
-        let mut events = kv.watch(prefix("bulk/")).from_revision(first).previous().open();
+        let mut events = kv.watch(prefix("bulk/")).from_revision(Revision(first)).previous().open();
         kv.put("bulk/first", "").await.unwrap();
         assert_eq!(next_event(&mut responses).await.0, first);
         assert_eq!(next_change(&mut events).await, first);
@@ -250,7 +255,7 @@ fn watches_read_many_pages_of_compacted_history() {
         });
 
         let mut batch: Vec<_> = (0..40).map(|number| put(format!("bulk/{number}"), "")).collect();
-        let operation = WriteOperation::Compact { revision: first + 40 };
+        let operation = WriteOperation::Compact { revision: Revision(first + 40) };
         batch.push(Request::Write(WriteRequest { tag: None, operation }));
         assert!(node.batch(batch, TIMEOUT).await.iter().all(Result::is_ok));
         let mut replaced = 0;
@@ -279,7 +284,7 @@ fn idle_native_watch_keeps_its_history_between_two_polls() {
             Ok(Response::Changes { revision: after, changes: Vec::new() })
         );
         kv.put("quiet", "").await.unwrap();
-        kv.compact(overflow_cache(&kv).await).await.unwrap();
+        kv.compact(Revision(overflow_cache(&kv).await)).await.unwrap();
         let response = node.one(poll).await;
         assert_matches!(&response, Ok(Response::Changes { changes, .. }) if changes.len() == 1);
     });
@@ -293,19 +298,19 @@ fn watches_that_keep_up_outlast_the_limit_on_held_history() {
             watch(&cluster.etcd(cluster.leader().await % 3 + 1).await).await;
         requests.send(Watching::Create(create("busy"))).await.unwrap();
         assert!(next(&mut responses).await.created);
-        let mut events = kv.watch(prefix("busy")).from_revision(2).open();
+        let mut events = kv.watch(prefix("busy")).from_revision(Revision(2)).open();
         let first = kv.put("busy", "").await.unwrap().revision;
         assert_eq!(
             (next_change(&mut events).await, next_event(&mut responses).await.0),
-            (first, first)
+            (first.0, first.0)
         );
         let (end, mut pace) =
             (Instant::now() + 3 * kv_service::HOLD_TIME, interval(Duration::from_millis(200)));
         while pace.tick().await < end {
             let written = kv.put("busy", "").await.unwrap().revision;
             kv.compact(kv.put("other", "").await.unwrap().revision).await.unwrap();
-            assert_eq!(next_change(&mut events).await, written);
-            assert_eq!(next_event(&mut responses).await.0, written);
+            assert_eq!(next_change(&mut events).await, written.0);
+            assert_eq!(next_event(&mut responses).await.0, written.0);
         }
     });
 }
@@ -339,11 +344,11 @@ fn native_watch_polls_over_the_connection_that_holds_its_history() {
             .await
             .unwrap();
         let mut events = spread.watch(prefix("quiet")).from_revision(first).open();
-        assert_eq!(next_change(&mut events).await, first);
+        assert_eq!(next_change(&mut events).await, first.0);
         kv.put("quiet", "").await.unwrap();
-        kv.compact(overflow_cache(&kv).await).await.unwrap();
+        kv.compact(Revision(overflow_cache(&kv).await)).await.unwrap();
         kv.put("other", "").await.unwrap();
-        assert_eq!(next_change(&mut events).await, first + 1);
+        assert_eq!(next_change(&mut events).await, (first + 1).0);
     });
 }
 
@@ -354,16 +359,16 @@ fn idle_watch_does_not_move_one_that_advances() {
         let spread = cluster.client_builder(&[1, 2, 3]).spread_reads(true).connect().await.unwrap();
         let first = kv.put("busy", "").await.unwrap().revision;
         let mut events = spread.watch(prefix("busy")).from_revision(first).open();
-        assert_eq!(next_change(&mut events).await, first);
+        assert_eq!(next_change(&mut events).await, first.0);
         for _ in 0..5 {
             let written = kv.put("busy", "").await.unwrap().revision;
             let after = overflow_cache(&kv).await;
-            kv.compact(after).await.unwrap();
+            kv.compact(Revision(after)).await.unwrap();
             cluster.converged().await;
             let ranges = vec![prefix("idle")];
-            let idle = WatchRequest { ranges, after, previous: false, wait_ms: 0 };
+            let idle = WatchRequest { ranges, after: Revision(after), previous: false, wait_ms: 0 };
             spread.changes(idle, Duration::ZERO).await.unwrap();
-            assert_eq!(next_change(&mut events).await, written);
+            assert_eq!(next_change(&mut events).await, written.0);
         }
     });
 }
@@ -377,13 +382,13 @@ fn native_watch_that_is_read_slowly_keeps_its_history() {
             written.push(kv.put("slow", "").await.unwrap().revision);
         }
         let mut events = kv.watch(prefix("slow")).from_revision(written[0]).open();
-        assert_eq!(next_change(&mut events).await, written.remove(0));
+        assert_eq!(next_change(&mut events).await, written.remove(0).0);
         written.push(kv.put("slow", "").await.unwrap().revision);
-        kv.compact(overflow_cache(&kv).await).await.unwrap();
+        kv.compact(Revision(overflow_cache(&kv).await)).await.unwrap();
         let mut pace = interval(Duration::from_secs(1));
         for revision in written {
             pace.tick().await;
-            assert_eq!(next_change(&mut events).await, revision);
+            assert_eq!(next_change(&mut events).await, revision.0);
         }
     });
 }
@@ -407,7 +412,7 @@ fn watch_of_a_lagging_follower_survives_a_compaction() {
         let written = kv.put("quiet", "").await.unwrap().revision;
         kv.compact(kv.delete(prefix("bulk/")).await.unwrap().revision).await.unwrap();
         drop(stall);
-        assert_eq!(next_event(&mut responses).await.0, written);
+        assert_eq!(next_event(&mut responses).await.0, written.0);
     });
 }
 
@@ -418,8 +423,12 @@ async fn resume(
     after: u64,
 ) -> impl Future<Output = (Outcome, WatchResponse)> {
     let node = Native::connect(cluster, id).await;
-    let poll =
-        WatchRequest { ranges: vec![prefix("quiet")], after, previous: false, wait_ms: u32::MAX };
+    let poll = WatchRequest {
+        ranges: vec![prefix("quiet")],
+        after: Revision(after),
+        previous: false,
+        wait_ms: u32::MAX,
+    };
     let native = kv_runtime::spawn(async move { node.one(Request::Watch(poll)).await });
     let (requests, mut responses) = watch(&cluster.etcd(id).await).await;
     let request = WatchCreateRequest { start_revision: after.cast_signed() + 1, ..create("quiet") };
@@ -439,25 +448,36 @@ fn watches_that_resume_at_a_lagging_follower_survive_a_compaction() {
         overflow_cache(&kv).await;
         cluster.client_of(lagging).get("other").await.unwrap();
         let stall = cluster.disk(lagging).stall();
-        let resumed = resume(cluster, lagging, kv.put("other", "").await.unwrap().revision).await;
+        let resumed = resume(cluster, lagging, kv.put("other", "").await.unwrap().revision.0).await;
         let written = kv.put("quiet", "").await.unwrap().revision;
         kv.compact(kv.delete(prefix("bulk/")).await.unwrap().revision).await.unwrap();
         drop(stall);
         let (native, etcd) = resumed.await;
         assert_matches!(&native, Ok(Response::Changes { changes, .. }) if changes[0].revision == written);
-        assert_eq!(revisions(&etcd), [written.cast_signed()]);
+        assert_eq!(revisions(&etcd), [written.0.cast_signed()]);
     });
 }
 
 #[test]
 fn watches_that_resume_before_a_restore_are_cancelled() {
     let import = |after, revision| {
-        WriteOperation::Import(Import { after, changes: Vec::new(), revision, oldest: 100 })
+        WriteOperation::Import(Import {
+            after,
+            changes: Vec::new(),
+            revision,
+            oldest: Revision(100),
+        })
     };
-    let raise = WriteOperation::RaiseRevision { revision: 100 };
-    for steps in
-        [vec![raise], vec![import(1, 100)], vec![import(1, 30), import(30, 50), import(50, 100)]]
-    {
+    let raise = WriteOperation::RaiseRevision { revision: Revision(100) };
+    for steps in [
+        vec![raise],
+        vec![import(Revision(1), Revision(100))],
+        vec![
+            import(Revision(1), Revision(30)),
+            import(Revision(30), Revision(50)),
+            import(Revision(50), Revision(100)),
+        ],
+    ] {
         Setup::nodes(1).run(async |cluster| {
             let resumed = resume(cluster, 1, 50).await;
             let kv = cluster.client();
@@ -466,7 +486,10 @@ fn watches_that_resume_before_a_restore_are_cancelled() {
             }
             kv.put("quiet", "").await.unwrap();
             let (native, etcd) = resumed.await;
-            assert_eq!(native, Err(Fault::Compacted { requested: 50, oldest: 100 }));
+            assert_eq!(
+                native,
+                Err(Fault::Compacted { requested: Revision(50), oldest: Revision(100) })
+            );
             assert_eq!((etcd.canceled, etcd.compact_revision), (true, 100));
         });
     }

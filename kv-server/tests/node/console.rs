@@ -8,7 +8,7 @@ use kv_test_client::{
     console::{decode, fields, text},
 };
 use kv_testbed::{Cluster, Setup, eventually};
-use kv_types::{AccessChange, AdminRequest, Request};
+use kv_types::{AccessChange, AdminRequest, LeaseId, Request, Revision};
 use serde_json::{Value, json};
 
 use crate::{
@@ -32,7 +32,7 @@ fn edits_go_through_the_pipeline() {
         let ci = log_in(&secured, "ci").await;
 
         let (key, value) = ("app/%3Cb%3E%FF%00+", b"<script>\r\n\xff\0");
-        let created = ci.put(key, 0, value).await;
+        let created = ci.put(key, Revision::ZERO, value).await;
         let item = &ci.get(&format!("key?key={key}")).await["item"];
         assert_eq!(decode(&item["value"]), value);
         assert_eq!((&item["revision"], &item["stamp"]["user"]), (&json!(created), &json!("ci")));
@@ -165,7 +165,7 @@ fn undo_keeps_the_expiry_and_needs_a_selection() {
         lease.revoke().await.unwrap();
         assert_eq!(undo("key=k&steps=1").await, 409, "the lease has ended since the preview");
         assert_eq!((undo("key=k").await, undo("key=k&permanent=yes").await), (400, 200));
-        assert_eq!(stored().await, Some(("old".into(), 0)));
+        assert_eq!(stored().await, Some(("old".into(), LeaseId::NONE)));
     });
 }
 
@@ -216,7 +216,7 @@ fn other_sites_cannot_use_ambient_credentials() {
         let by_certificate = Visitor::new(secured.connector_of("ci"), secured.endpoint());
         for (number, own) in [by_cookie, by_password, by_certificate].iter().enumerate() {
             let key = format!("app/{number}");
-            let revision = own.put(&key, 0, b"mine").await;
+            let revision = own.put(&key, Revision::ZERO, b"mine").await;
             let others = [
                 own.with("origin", "https://other.example"),
                 own.with("origin", "http://127.0.0.1:1"),
@@ -337,7 +337,7 @@ fn without_users_editing_needs_the_setting() {
             assert_eq!(response.status, 403);
             assert!(response.text().await.contains("http.anonymous-edit"));
         }
-        assert_eq!(visitor.get("key?key=a").await["item"]["revision"], revision);
+        assert_eq!(visitor.get("key?key=a").await["item"]["revision"], revision.0);
     });
 }
 
@@ -431,14 +431,14 @@ fn leases_and_locks_are_listed_and_edits_keep_leases() {
         let (kv, visitor) = (cluster.client(), visit(cluster, 1));
         // JavaScript's numbers would round this id.
         let id = (1 << 62) + 1;
-        let lease = kv.lease(Duration::from_secs(600)).id(id).await.unwrap();
+        let lease = kv.lease(Duration::from_secs(600)).id(LeaseId(id)).await.unwrap();
         let mut revision = 0;
         for number in 0..5 {
             revision =
-                kv.put(format!("service/{number}"), "up").lease(&lease).await.unwrap().revision;
+                kv.put(format!("service/{number}"), "up").lease(&lease).await.unwrap().revision.0;
         }
-        visitor.put("service/4", revision, b"draining").await;
-        assert_eq!(kv.get("service/4").await.unwrap().unwrap().lease, id);
+        visitor.put("service/4", Revision(revision), b"draining").await;
+        assert_eq!(kv.get("service/4").await.unwrap().unwrap().lease, LeaseId(id));
 
         let listed = &visitor.get("leases").await["leases"][0];
         assert_eq!(
@@ -558,6 +558,6 @@ fn objects_of_kubernetes_are_deleted_and_restored_one_by_one() {
             )
             .await;
         let items = kv.range(prefix("/registry/")).await.unwrap().items;
-        assert_eq!(Vec::from_iter(items.iter().map(|it| it.mod_revision - upto)), [1, 3, 2]);
+        assert_eq!(Vec::from_iter(items.iter().map(|it| it.mod_revision.since(upto))), [1, 3, 2]);
     });
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kv_client::{
-    ErrorKind, prefix,
+    ErrorKind, LeaseId, Revision, prefix,
     transaction::{get, key, put},
 };
 use kv_testbed::{Setup, eventually, until};
@@ -33,7 +33,7 @@ fn concurrent_increments_survive_failover() {
             }));
         }
         let client = cluster.client();
-        until("some increments", async || client.revision().await.unwrap() > 300).await;
+        until("some increments", async || client.revision().await.unwrap() > Revision(300)).await;
         cluster.kill(leader);
         for task in tasks {
             task.await.unwrap();
@@ -70,7 +70,7 @@ fn leases_survive_failover_and_expire_with_their_keys() {
         assert_eq!(client.leases().await.unwrap().len(), 1, "the other lease expired");
         assert_eq!(kept.revoke().await.unwrap().count, 2);
         assert_eq!(client.get("both").await.unwrap(), None);
-        let gone = client.revoke_lease(1 << 40).await.unwrap_err();
+        let gone = client.revoke_lease(LeaseId(1 << 40)).await.unwrap_err();
         assert_eq!(gone.kind(), ErrorKind::LeaseNotFound);
     });
 }

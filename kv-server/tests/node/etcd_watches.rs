@@ -26,10 +26,10 @@ fn concurrent_watches_get_each_event_once() {
         let (sender, mut responses) = watch(&cluster.etcd(1).await).await;
         // The last revision that each watch received.
         let (mut last_seen, mut ended) = (BTreeMap::<i64, i64>::new(), 0);
-        let last = (first + WRITES).cast_signed();
+        let last = (first + WRITES).0.cast_signed();
         for id in 1..=WATCHES {
             // Some watches start now, some at the first revision, and some filter out puts.
-            let start_revision = if id % 3 == 0 { first.cast_signed() } else { 0 };
+            let start_revision = if id % 3 == 0 { first.0.cast_signed() } else { 0 };
             let filters = if id % 7 == 0 { vec![0] } else { Vec::new() };
             let request =
                 WatchCreateRequest { watch_id: id, start_revision, filters, ..create("k") };
@@ -51,7 +51,7 @@ fn concurrent_watches_get_each_event_once() {
             let response = next(&mut responses).await;
             let (id, revision) = (response.watch_id, response.header.unwrap_or_default().revision);
             if response.created {
-                let before = if id % 3 == 0 { first.cast_signed() - 1 } else { revision };
+                let before = if id % 3 == 0 { first.0.cast_signed() - 1 } else { revision };
                 assert_eq!(last_seen.insert(id, before), None);
             } else if response.canceled {
                 last_seen.remove(&id).expect("the watch exists");
@@ -153,7 +153,7 @@ fn previous_values_are_paged_and_oversized_revision_cancels() {
         for number in 0..2 * KEYS {
             kv.put(format!("k{number}"), vec![0; 1 << 20]).await.unwrap();
         }
-        let start_revision = kv.revision().await.unwrap().cast_signed() + 1;
+        let start_revision = kv.revision().await.unwrap().0.cast_signed() + 1;
         for number in 0..KEYS {
             kv.delete(format!("k{number}")).await.unwrap();
         }
@@ -184,7 +184,7 @@ fn first_watch_of_a_quiet_node_gets_its_progress() {
     Setup::nodes(1).run(async |cluster| {
         let (sender, mut responses) = watch(&cluster.etcd(1).await).await;
         for watch_id in 0..20 {
-            let written = cluster.client().put("other", "").await.unwrap().revision.cast_signed();
+            let written = cluster.client().put("other", "").await.unwrap().revision.0.cast_signed();
             sender.send(Watching::Create(create("k"))).await.unwrap();
             sender.send(Watching::Progress(Default::default())).await.unwrap();
             assert!(next(&mut responses).await.created);

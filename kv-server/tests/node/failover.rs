@@ -6,7 +6,7 @@ use etcd_wire::messages::{PutRequest, PutResponse};
 use futures::future::join_all;
 use kv_client::Consistency;
 use kv_testbed::{Links, Setup, TIMEOUT, until};
-use kv_types::{Fault, Role};
+use kv_types::{Fault, Revision, Role};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
@@ -33,7 +33,7 @@ fn restarted_leader_follows_and_catches_up() {
             (status.role, status.leader, status.term),
             (Role::Follower, Some(new.id), new.term)
         );
-        assert_eq!(status.revision, 101, "100 writes after revision 1");
+        assert_eq!(status.revision, Revision(101), "100 writes after revision 1");
         for key in ["before/49", "after/49"] {
             let stale =
                 cluster.client_of(old).get(key).consistency(Consistency::Stale { max_age: None });
@@ -71,7 +71,7 @@ fn write_forwarded_to_frozen_leader_returns_after_failover() {
         follower.one(put("handed", "on")).await.unwrap();
         let frozen = cluster.process(old).pause(None);
         let responses = timeout(TIMEOUT, follower.batch(vec![put("waiting", "")], 10 * TIMEOUT)).await.unwrap();
-        assert_matches!(responses[..], [Err(Fault::OutcomeUnknown { node, .. })] if node == through, "{responses:?}");
+        assert_matches!(responses[..], [Err(Fault::OutcomeUnknown { node, .. })] if node.get() == through, "{responses:?}");
         drop(frozen);
         cluster.converged().await;
     });
@@ -136,7 +136,7 @@ fn etcd_write_whose_response_is_lost_is_neither_repeated_nor_denied() {
             network.cut(leader, follower);
             let put = kv_runtime::spawn(grpc_put(etcd));
             let revision = || cluster.parts(leader).state.applied().revision;
-            until("it is committed", async || revision() == 3).await;
+            until("it is committed", async || revision() == Revision(3)).await;
             cluster.partition(&[follower]);
             until("it gives up on the leader", async || {
                 cluster.parts(follower).consensus.role().leader.is_none()
@@ -149,7 +149,7 @@ fn etcd_write_whose_response_is_lost_is_neither_repeated_nor_denied() {
                 let error = put.await.unwrap().unwrap_err();
                 assert_eq!(error.message, "etcdserver: request timed out");
             }
-            assert_eq!(revision(), 3);
+            assert_eq!(revision(), Revision(3));
         });
     }
 }
@@ -168,10 +168,12 @@ fn writes_that_wait_for_a_slow_link_survive_its_reset() {
             etcd.ask::<PutResponse>("etcdserverpb.KV/Put", &request).await.unwrap();
         };
         tokio::join!(join_all((0..80).map(put)), async {
-            until("some are done", async || cluster.parts(leader).state.applied().revision > 10)
-                .await;
+            until("some are done", async || {
+                cluster.parts(leader).state.applied().revision > Revision(10)
+            })
+            .await;
             network.reset(leader);
         });
-        assert_eq!(cluster.converged().await, 81);
+        assert_eq!(cluster.converged().await, Revision(81));
     });
 }

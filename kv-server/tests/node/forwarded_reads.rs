@@ -14,7 +14,7 @@ use futures::{StreamExt as _, future::join_all};
 use kv_client::{Consistency, WatchEvent, prefix, tools::LeaseHistory as _};
 use kv_test_client::{FrontEnd, Op, Rejection, Session, Visitor, console::fields, ok, value};
 use kv_testbed::{Cluster, Links, Setup, until};
-use kv_types::{AccessChange, Limit, LimitChange, Resource, Subject};
+use kv_types::{AccessChange, LeaseId, Limit, LimitChange, Resource, Revision, Subject};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
@@ -76,15 +76,15 @@ fn follower_that_applies_nothing_serves_every_kind_of_read() {
 
             assert_eq!(range(&etcd, all_of("app")).await.kvs.len(), 41);
             let past =
-                RangeRequest { revision: written.cast_signed() - 1, limit: 1, ..all_of("app") };
+                RangeRequest { revision: written.0.cast_signed() - 1, limit: 1, ..all_of("app") };
             let past = range(&etcd, past).await;
-            assert_eq!((past.count, past.header.unwrap().revision), (40, written.cast_signed()));
+            assert_eq!((past.count, past.header.unwrap().revision), (40, written.0.cast_signed()));
             let read = RangeRequest { key: "app/last".into(), ..RangeRequest::default() };
             let success = vec![RequestOp { request: Some(Operation::Range(read)) }];
             let request = TxnRequest { success, ..TxnRequest::default() };
             let found: TxnResponse =
                 promptly(etcd.ask("etcdserverpb.KV/Txn", &request)).await.unwrap();
-            assert_eq!(found.header.unwrap().revision, written.cast_signed());
+            assert_eq!(found.header.unwrap().revision, written.0.cast_signed());
 
             let request = MemberListRequest { linearizable: true };
             let listed = etcd.ask::<MembersResponse>("etcdserverpb.Cluster/MemberList", &request);
@@ -118,14 +118,14 @@ fn lagging_follower_serves_leases_and_limits() {
             match read {
                 "lease" | "keys" => {
                     let request =
-                        LeaseTimeToLiveRequest { id: lease.cast_signed(), keys: read == "keys" };
+                        LeaseTimeToLiveRequest { id: lease.0.cast_signed(), keys: read == "keys" };
                     let found: LeaseTimeToLiveResponse =
                         promptly(etcd.ask("etcdserverpb.Lease/LeaseTimeToLive", &request))
                             .await
                             .unwrap();
                     assert_eq!(
                         (found.granted_ttl, found.header.unwrap().revision),
-                        (600, written.cast_signed())
+                        (600, written.0.cast_signed())
                     );
                     assert_eq!(found.keys, Vec::from_iter(request.keys.then_some("app/key")));
                 }
@@ -136,11 +136,11 @@ fn lagging_follower_serves_leases_and_limits() {
                             .unwrap();
                     assert_eq!(
                         Vec::from_iter(found.leases.iter().map(|it| it.id)),
-                        [lease.cast_signed()]
+                        [lease.0.cast_signed()]
                     );
                 }
                 "created leases" => {
-                    let created = promptly(kv.created_leases(1, written)).await.unwrap();
+                    let created = promptly(kv.created_leases(Revision(1), written)).await.unwrap();
                     assert_eq!(created, [(lease, 600_000)].into());
                 }
                 "limits" => assert_eq!(promptly(kv.limits()).await.unwrap(), [limit]),
@@ -165,7 +165,10 @@ fn lagging_follower_serves_the_history_and_starts_watches() {
         let (requests, mut responses) = watch(&cluster.etcd(follower).await).await;
         requests.send(Watching::Create(create("key"))).await.unwrap();
         let created = promptly(next(&mut responses)).await;
-        assert_eq!((created.created, created.header.unwrap().revision), (true, last.cast_signed()));
+        assert_eq!(
+            (created.created, created.header.unwrap().revision),
+            (true, last.0.cast_signed())
+        );
 
         let console = Visitor::new(Arc::clone(cluster.connector()), cluster.endpoint(follower));
         let (history, _pages) = promptly(console.all("history?key=key", "revisions")).await;
@@ -187,7 +190,7 @@ fn lagging_follower_serves_the_history_and_starts_watches() {
         drop(pause);
         let later = writer.put("key", "").await.unwrap().revision;
         let events = promptly(next(&mut responses)).await.events;
-        assert_eq!(events[0].kv.as_ref().unwrap().mod_revision, later.cast_signed());
+        assert_eq!(events[0].kv.as_ref().unwrap().mod_revision, later.0.cast_signed());
     });
 }
 
@@ -204,10 +207,10 @@ fn lagging_follower_knows_the_compaction_of_the_leader() {
         writer.compact(oldest).await.unwrap();
 
         let (requests, mut responses) = watch(&cluster.etcd(follower).await).await;
-        let request = WatchCreateRequest { start_revision: first.cast_signed(), ..create("key") };
+        let request = WatchCreateRequest { start_revision: first.0.cast_signed(), ..create("key") };
         requests.send(Watching::Create(request)).await.unwrap();
         assert!(promptly(next(&mut responses)).await.created);
-        assert_eq!(promptly(next(&mut responses)).await.compact_revision, oldest.cast_signed());
+        assert_eq!(promptly(next(&mut responses)).await.compact_revision, oldest.0.cast_signed());
 
         let console = Visitor::new(Arc::clone(cluster.connector()), cluster.endpoint(follower));
         let (history, _pages) = promptly(console.all("history?key=key", "revisions")).await;
@@ -349,7 +352,7 @@ fn empty_node_serves_reads_while_it_fetches_the_data() {
             let counted = timeout(4 * PROMPT, counted).await.expect("the read is held");
             assert_eq!(counted.unwrap().count, 100);
         }
-        assert!(parts.state.applied().revision < 100, "it does not lag");
+        assert!(parts.state.applied().revision < Revision(100), "it does not lag");
     });
 }
 
@@ -357,7 +360,7 @@ fn empty_node_serves_reads_while_it_fetches_the_data() {
 fn lagging_follower_authorizes_with_the_users_and_roles_of_the_leader() {
     Secured::run(3, async |secured| {
         let Secured { cluster, entry, root } = &secured;
-        root.put("app/key", 0).await;
+        root.put("app/key", LeaseId::NONE).await;
         let mut sessions = join_all(FrontEnd::ALL.map(|it| secured.session(it, "ci"))).await;
         let _pause = cluster.process(*entry).pause(Some("kv-apply"));
 
@@ -366,7 +369,7 @@ fn lagging_follower_authorizes_with_the_users_and_roles_of_the_leader() {
         root.login("alice", "alice").await.unwrap();
         root.deny("app/").await;
         root.allow("new/").await;
-        root.put("new/key", 0).await;
+        root.put("new/key", LeaseId::NONE).await;
         root.add_user("late").await;
         root.change_access(AccessChange::Grant { user: "late".into(), role: "app".into() }).await;
 
@@ -410,7 +413,7 @@ fn lagging_follower_accepts_a_token_that_other_nodes_have_extended() {
         |it| it.auth.token_ttl = TTL,
         async |secured| {
             let cluster = secured.cluster;
-            secured.root.put("app/key", 0).await;
+            secured.root.put("app/key", LeaseId::NONE).await;
             let mut at_follower = secured.session(FrontEnd::Grpc, "ci").await;
             let leader = cluster.endpoint(cluster.leader().await);
             let mut at_leader = Session::connect(FrontEnd::Grpc, secured.connector(), leader).await;
@@ -460,7 +463,8 @@ fn read_of_a_future_revision_holds_up_no_other() {
         let kv = cluster.client_of(other_than(leader));
         let _pause = cluster.process(other_than(leader)).pause(Some("kv-apply"));
         cluster.client_of(leader).put("key", value(100_000)).await.unwrap();
-        let future = kv.get("key").consistency(Consistency::AtLeast(1_000)).timeout(4 * PROMPT);
+        let future =
+            kv.get("key").consistency(Consistency::AtLeast(Revision(1_000))).timeout(4 * PROMPT);
         let present = async {
             sleep(PROMPT).await;
             promptly(kv.get("key")).await

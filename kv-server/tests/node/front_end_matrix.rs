@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use kv_test_client::{FrontEnd, Op, Outcome, Rejection, Session, ok};
-use kv_types::AccessChange;
+use kv_types::{AccessChange, LeaseId};
 use serde_json::{Value, json};
 
 use crate::secured::{OWNERLESS_LEASES, QUOTA_BYTES, Secured};
@@ -117,7 +117,7 @@ fn allowed() -> Vec<Row<'static>> {
             .with("ranges", json!([{ "start": "app/tmp/", "end": "app/tmp0" }]))
             .with("deleted", json!(1))
             .after(Setup::Key("app/tmp/a")),
-        Row::write(Op::Revoke(SCRATCH), "lease", &["app/leased"])
+        Row::write(Op::Revoke(LeaseId(SCRATCH)), "lease", &["app/leased"])
             .action("revoke_lease")
             .with("lease", json!(SCRATCH.to_string()))
             .with("deleted", json!(1))
@@ -131,8 +131,8 @@ fn allowed() -> Vec<Row<'static>> {
         )
         .audited(json!({ "action": "transaction", "outcome": "the condition failed", "keys": [] })),
         Row::read(Op::Leases, "admin", &[&[OWN][..], &OWNERLESS_LEASES].concat()),
-        Row::read(Op::KeepAlive(OWN), "admin", &[OWN]),
-        Row::write(Op::Grant { lease: SCRATCH, seconds: HOUR }, "lease", &[])
+        Row::read(Op::KeepAlive(LeaseId(OWN)), "admin", &[OWN]),
+        Row::write(Op::Grant { lease: LeaseId(SCRATCH), seconds: HOUR }, "lease", &[])
             .action("grant_lease")
             .with("lease", json!(SCRATCH.to_string()))
             .after(Setup::NoScratchLease),
@@ -160,10 +160,10 @@ fn denied() -> Vec<Row<'static>> {
         Row::denied(ci, Op::DeleteRange("secret/"), "delete_range"),
         Row::denied(ci, txn("secret/a"), "transaction"),
         Row::denied(None, Op::Leases, "admin").action("list_leases"),
-        Row::denied(ci, Op::KeepAlive(FOREIGN), "admin").action("renew_lease"),
-        Row::denied(None, Op::Grant { lease: SCRATCH, seconds: HOUR }, "lease")
+        Row::denied(ci, Op::KeepAlive(LeaseId(FOREIGN)), "admin").action("renew_lease"),
+        Row::denied(None, Op::Grant { lease: LeaseId(SCRATCH), seconds: HOUR }, "lease")
             .action("grant_lease"),
-        Row::denied(ci, Op::Revoke(FOREIGN), "lease")
+        Row::denied(ci, Op::Revoke(LeaseId(FOREIGN)), "lease")
             .action("revoke_lease")
             .with("lease", json!(FOREIGN.to_string())),
         Row::denied(ci, Op::AddRole("other"), "admin").action("add_role"),
@@ -191,7 +191,7 @@ fn too_large<'a>(long_key: &'a str, long_name: &'a str) -> Vec<Row<'a>> {
         row(Op::Delete(long_key), "delete"),
         row(Op::DeleteRange(long_key), "delete_range"),
         row(txn(long_key), "transaction"),
-        row(Op::Grant { lease: SCRATCH, seconds: 10_000_000_000 }, "lease"),
+        row(Op::Grant { lease: LeaseId(SCRATCH), seconds: 10_000_000_000 }, "lease"),
         row(Op::AddRole(long_name), "admin").by(Some("alice")),
     ]
 }
@@ -202,10 +202,10 @@ fn over_quota() -> Vec<Row<'static>> {
     vec![
         row(Op::Put("app/new", 1), "put"),
         row(txn("app/new"), "transaction"),
-        row(Op::Grant { lease: SCRATCH, seconds: HOUR }, "lease"),
+        row(Op::Grant { lease: LeaseId(SCRATCH), seconds: HOUR }, "lease"),
         Row::read(Op::Get("app/fixed/a"), "get", &["app/fixed/a"]),
         Row::read(Op::Range("app/fixed/"), "range", &["app/fixed/a", "app/fixed/b"]),
-        Row::read(Op::KeepAlive(OWN), "admin", &[OWN]),
+        Row::read(Op::KeepAlive(LeaseId(OWN)), "admin", &[OWN]),
         Row::write(Op::Delete("app/absent"), "delete", &[]),
     ]
 }
@@ -230,10 +230,10 @@ impl<'a> Matrix<'a> {
         secured.root.change_access(AccessChange::RequireTls(true)).await;
         secured.root.add_user(FENCE).await;
         let mut ci = secured.session(FrontEnd::Native, "ci").await;
-        ci.run(Op::Grant { lease: OWN, seconds: HOUR }).await.unwrap();
-        secured.root.run(Op::Grant { lease: FOREIGN, seconds: HOUR }).await.unwrap();
+        ci.run(Op::Grant { lease: LeaseId(OWN), seconds: HOUR }).await.unwrap();
+        secured.root.run(Op::Grant { lease: LeaseId(FOREIGN), seconds: HOUR }).await.unwrap();
         for (key, lease) in [("app/fixed/a", 0), ("app/fixed/b", 0), ("secret/a", FOREIGN)] {
-            secured.root.put(key, lease).await;
+            secured.root.put(key, LeaseId(lease)).await;
         }
         let mut nodes = Vec::new();
         for id in secured.cluster.ids() {
@@ -277,13 +277,13 @@ impl<'a> Matrix<'a> {
         let root = &mut self.secured.root;
         match setup {
             Setup::None => {}
-            Setup::Key(key) => drop(root.put(key, 0).await),
-            Setup::NoScratchLease => drop(root.run(Op::Revoke(SCRATCH)).await),
+            Setup::Key(key) => drop(root.put(key, LeaseId::NONE).await),
+            Setup::NoScratchLease => drop(root.run(Op::Revoke(LeaseId(SCRATCH))).await),
             Setup::ScratchLease => {
-                drop(root.run(Op::Revoke(SCRATCH)).await);
+                drop(root.run(Op::Revoke(LeaseId(SCRATCH))).await);
                 let mut ci = self.secured.session(FrontEnd::Native, "ci").await;
-                ci.run(Op::Grant { lease: SCRATCH, seconds: HOUR }).await.unwrap();
-                ci.put("app/leased", SCRATCH).await;
+                ci.run(Op::Grant { lease: LeaseId(SCRATCH), seconds: HOUR }).await.unwrap();
+                ci.put("app/leased", LeaseId(SCRATCH)).await;
             }
             Setup::NoRole(role) => {
                 // Adding it first makes the removal succeed in either state.

@@ -10,7 +10,9 @@ use kv_client::{Client, ErrorKind, prefix};
 use kv_service::HOLD_TIME;
 use kv_test_client::value;
 use kv_testbed::{Cluster, Setup, eventually, until};
-use kv_types::{Condition, Request, TimedRequest, WatchRequest, WriteOperation, WriteRequest};
+use kv_types::{
+    Condition, Request, Revision, TimedRequest, WatchRequest, WriteOperation, WriteRequest,
+};
 use raft_rpc::{ConnectOptions, Connection, call_within, connect_client};
 use tokio::time::{Instant, interval, sleep, timeout};
 
@@ -130,7 +132,12 @@ fn frozen_native_watches_do_not_keep_a_store_full() {
     with_quota(async |cluster| {
         let poll = |number| {
             let ranges = vec![prefix(format!("k/{}", number % KEYS))];
-            Request::Watch(WatchRequest { ranges, after: 1, previous: false, wait_ms: 60_000 })
+            Request::Watch(WatchRequest {
+                ranges,
+                after: Revision(1),
+                previous: false,
+                wait_ms: 60_000,
+            })
         };
         let _frozen = frozen_native(cluster, (0..3 * KEYS).map(poll).collect()).await;
         until("the watches wait", async || cluster.parts(1).watchers.count() == 3 * KEYS).await;

@@ -8,6 +8,7 @@ use std::{
 use futures::future::join_all;
 use kv_test_client::{in_time, require};
 use kv_testbed::{Setup, peer_addr, until};
+use kv_types::LeaseId;
 use raft_rpc::Io;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
@@ -33,7 +34,7 @@ impl KeptAlive {
         self.send("kv/put", headers, r#"{"key":"YQ=="}"#).await;
     }
 
-    pub(crate) async fn grant(&mut self, lease: u64) {
+    pub(crate) async fn grant(&mut self, lease: LeaseId) {
         self.send("lease/grant", "", &format!(r#"{{"ID":{lease},"TTL":600}}"#)).await;
         self.receive_ok().await;
     }

@@ -2,7 +2,7 @@
 
 use etcd_wire::messages::{WatchCreateRequest, Watching};
 use futures::{StreamExt as _, future::join_all};
-use kv_client::{ErrorKind, WatchEvent, prefix};
+use kv_client::{ErrorKind, Revision, WatchEvent, prefix};
 use kv_testbed::Setup;
 use prost::Message as _;
 
@@ -10,8 +10,8 @@ use crate::etcd::{create, next, watch};
 
 const GRPC_BYTES_MAX: usize = 4 << 20;
 
-fn all_from(revision: u64) -> WatchCreateRequest {
-    let start_revision = revision.cast_signed();
+fn all_from(revision: Revision) -> WatchCreateRequest {
+    let start_revision = revision.0.cast_signed();
     WatchCreateRequest { range_end: "k0".into(), prev_kv: true, start_revision, ..create("k/") }
 }
 

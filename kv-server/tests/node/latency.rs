@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use kv_client::{Client, Relation, prefix, transaction};
 use kv_testbed::{Cluster, Links, Setup, TIMEOUT, until};
-use kv_types::{Request, Response, SessionTag, WriteOperation, WriteRequest};
+use kv_types::{Request, Response, Revision, SessionTag, WriteOperation, WriteRequest};
 use tokio::time::Instant;
 
 use crate::native::{Native, put, revision};
@@ -55,13 +55,13 @@ fn follower_whose_disk_stalls_falls_back_on_the_leader() {
         slow_down_network(cluster);
         let mut last = 0;
         for sequence in 1..=20 {
-            last = write(sequence).await;
+            last = write(sequence).await.0;
         }
 
         let stall = cluster.disk(id).stall();
         assert_eq!(
             [write(21).await, write(22).await, write(23).await],
-            [last + 1, last + 2, last + 3]
+            [last + 1, last + 2, last + 3].map(Revision)
         );
         until("the follower's sync is blocked", async || stall.has_blocked()).await;
     });
@@ -92,7 +92,7 @@ fn scanning_transactions_share_their_round_trips() {
             kv.put("session", "").await.unwrap();
             let transact = async |number| {
                 let are_old =
-                    transaction::each_of(prefix("q/")).revision_is(Relation::Less, u64::MAX);
+                    transaction::each_of(prefix("q/")).revision_is(Relation::Less, Revision::MAX);
                 let put = transaction::put(format!("w/{number}"), "");
                 kv.txn().when([are_old]).then([put]).commit().await
             };

@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_testbed::{Cluster, TIMEOUT};
 use kv_types::{
-    Condition, Consistency, Fault, GetRequest, NodeStatus, Request, Response, TimedRequest,
-    WriteOperation, WriteRequest,
+    Condition, Consistency, Fault, GetRequest, NodeStatus, Request, Response, Revision,
+    TimedRequest, WriteOperation, WriteRequest,
 };
 use raft_core::NodeId;
 use raft_rpc::{ConnectOptions, Connection, NativeClient, call_within, connect_client};
@@ -81,7 +81,7 @@ pub(crate) fn get(key: impl Into<Bytes>, consistency: Consistency) -> Request {
 }
 
 /// Returns the revision of a successful write.
-pub(crate) fn revision(outcome: Outcome) -> u64 {
+pub(crate) fn revision(outcome: Outcome) -> Revision {
     let Ok(Response::Written { revision, .. }) = outcome else {
         unreachable!("expected a revision: {outcome:?}")
     };

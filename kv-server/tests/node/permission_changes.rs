@@ -14,7 +14,7 @@ use kv_test_client::{
     FrontEnd, KEEP_ALIVE, Op, Outcome, Rejection, Session, WATCH, etcd_watch, in_time,
     native_watch, ok, texts, watched,
 };
-use kv_types::{AccessChange, Response};
+use kv_types::{AccessChange, LeaseId, Response, Revision};
 
 use crate::secured::{OWNERLESS_LEASES, Secured};
 
@@ -34,7 +34,7 @@ impl WatchStream {
     }
 
     async fn create(&mut self, key: &str, after: u64) -> Outcome {
-        self.requests.try_send(etcd_watch(key, after)).unwrap();
+        self.requests.try_send(etcd_watch(key, Revision(after))).unwrap();
         self.next().await
     }
 
@@ -45,7 +45,7 @@ impl WatchStream {
 
 /// Waits for the next changes of a key. The native protocol watches by long polling.
 async fn poll(session: &Session, key: &str, after: u64) -> Outcome {
-    let response = session.execute(native_watch(key, after)).await?;
+    let response = session.execute(native_watch(key, Revision(after))).await?;
     let Response::Changes { changes, .. } = response else { unreachable!("{response:?}") };
     Ok(texts(changes.into_iter().map(|it| it.key)))
 }
@@ -56,26 +56,26 @@ fn watches_gain_and_lose_access_without_reconnecting() {
     Secured::run(3, async |secured| {
         let native = secured.session(FrontEnd::Native, "ci").await;
         let mut grpc = WatchStream::open(&secured.session(FrontEnd::Grpc, "ci").await).await;
-        let mut revision = secured.root.put(KEY, 0).await;
-        grpc.create("app/key", revision).await.unwrap();
+        let mut revision = secured.root.put(KEY, LeaseId::NONE).await;
+        grpc.create("app/key", revision.0).await.unwrap();
         // The second round shows that a denial is not final either.
         for _ in 0..2 {
-            assert_eq!(poll(&native, KEY, revision).await, DENIED);
-            assert_eq!(grpc.create(KEY, revision).await, DENIED);
+            assert_eq!(poll(&native, KEY, revision.0).await, DENIED);
+            assert_eq!(grpc.create(KEY, revision.0).await, DENIED);
 
             secured.root.allow("team/").await;
-            grpc.create(KEY, revision).await.unwrap();
+            grpc.create(KEY, revision.0).await.unwrap();
             let (polled, written) =
-                tokio::join!(poll(&native, KEY, revision), secured.root.put(KEY, 0));
+                tokio::join!(poll(&native, KEY, revision.0), secured.root.put(KEY, LeaseId::NONE));
             assert_eq!((polled, grpc.next().await), (ok(&[KEY]), ok(&[KEY])));
 
             // Both watches end without a further write to wake them.
             let (polled, ()) =
-                tokio::join!(poll(&native, KEY, written), secured.root.deny("team/"));
+                tokio::join!(poll(&native, KEY, written.0), secured.root.deny("team/"));
             assert_eq!((polled, grpc.next().await), (DENIED, DENIED));
-            revision = secured.root.put(KEY, 0).await;
+            revision = secured.root.put(KEY, LeaseId::NONE).await;
         }
-        secured.root.put("app/key", 0).await;
+        secured.root.put("app/key", LeaseId::NONE).await;
         assert_eq!(grpc.next().await, ok(&["app/key"]), "the stream's other watch is unaffected");
     });
 }
@@ -88,9 +88,9 @@ fn keep_alives_gain_and_lose_access_without_reconnecting() {
         let mut native = secured.session(FrontEnd::Native, "ci").await;
         let mut grpc = secured.session(FrontEnd::Grpc, "ci").await;
         for lease in [EMPTY, GUARDED] {
-            native.run(Op::Grant { lease, seconds: HOUR }).await.unwrap();
+            native.run(Op::Grant { lease: LeaseId(lease), seconds: HOUR }).await.unwrap();
         }
-        secured.root.put("team/key", GUARDED).await;
+        secured.root.put("team/key", LeaseId(GUARDED)).await;
         // A linearizable read makes the entry node apply the put.
         native.run(Op::Get("app/key")).await.unwrap();
 
@@ -100,22 +100,22 @@ fn keep_alives_gain_and_lose_access_without_reconnecting() {
             let (mut requests, receiver) = mpsc::channel(1);
             let mut responses: Answers<LeaseKeepAliveResponse> =
                 grpc.channel().stream(KEEP_ALIVE, receiver).await.unwrap();
-            let mut renew = async |lease: u64| {
-                requests.try_send(LeaseRequest { id: lease.cast_signed() }).unwrap();
+            let mut renew = async |lease: LeaseId| {
+                requests.try_send(LeaseRequest { id: lease.0.cast_signed() }).unwrap();
                 let response = in_time(responses.next()).await.map_err(Rejection::from);
                 response.map(|it| it.unwrap().ttl.cast_unsigned())
             };
-            assert_eq!(renew(EMPTY).await, Ok(HOUR));
-            assert_eq!(native.run(Op::KeepAlive(GUARDED)).await, DENIED);
-            assert_eq!(grpc.run(Op::KeepAlive(GUARDED)).await, DENIED);
+            assert_eq!(renew(LeaseId(EMPTY)).await, Ok(HOUR));
+            assert_eq!(native.run(Op::KeepAlive(LeaseId(GUARDED))).await, DENIED);
+            assert_eq!(grpc.run(Op::KeepAlive(LeaseId(GUARDED))).await, DENIED);
 
             secured.root.allow("team/").await;
-            assert_eq!(native.run(Op::KeepAlive(GUARDED)).await, ok(&[GUARDED]));
-            assert_eq!(renew(GUARDED).await, Ok(HOUR));
+            assert_eq!(native.run(Op::KeepAlive(LeaseId(GUARDED))).await, ok(&[GUARDED]));
+            assert_eq!(renew(LeaseId(GUARDED)).await, Ok(HOUR));
 
             secured.root.deny("team/").await;
-            assert_eq!(native.run(Op::KeepAlive(GUARDED)).await, DENIED);
-            assert_eq!(renew(GUARDED).await, Err(Rejection::Denied));
+            assert_eq!(native.run(Op::KeepAlive(LeaseId(GUARDED))).await, DENIED);
+            assert_eq!(renew(LeaseId(GUARDED)).await, Err(Rejection::Denied));
         }
     });
 }
@@ -126,12 +126,16 @@ fn lease_operations_need_the_permissions_on_the_attached_keys() {
     Secured::run(3, async |mut secured| {
         for (front_end, lease) in FrontEnd::APIS.into_iter().zip(OWNERLESS_LEASES) {
             let mut ci = secured.session(front_end, "ci").await;
-            secured.root.put(KEY, lease).await;
-            secured.root.put("app/key", lease).await;
+            secured.root.put(KEY, LeaseId(lease)).await;
+            secured.root.put("app/key", LeaseId(lease)).await;
             // A linearizable read makes the entry node apply the puts.
             assert_eq!(ci.run(Op::Get("app/key")).await, ok(&["app/key"]));
 
-            let ops = [Op::KeepAlive(lease), Op::LeaseKeys(lease), Op::Revoke(lease)];
+            let ops = [
+                Op::KeepAlive(LeaseId(lease)),
+                Op::LeaseKeys(LeaseId(lease)),
+                Op::Revoke(LeaseId(lease)),
+            ];
             for op in ops.into_iter().filter(|op| front_end.supports(*op)) {
                 assert_eq!(ci.run(op).await, DENIED, "{front_end:?}, {op:?}");
             }
@@ -156,7 +160,7 @@ fn lease_operations_need_the_permissions_on_the_attached_keys() {
 #[test]
 fn rotating_the_key_invalidates_http_tokens_and_ends_their_watches() {
     Secured::run(1, async |secured| {
-        let revision = secured.root.put("app/key", 0).await;
+        let revision = secured.root.put("app/key", LeaseId::NONE).await;
         let mut sessions = Vec::new();
         for front_end in [FrontEnd::Grpc, FrontEnd::Json, FrontEnd::Console] {
             let mut session = secured.session(front_end, "ci").await;
@@ -164,7 +168,7 @@ fn rotating_the_key_invalidates_http_tokens_and_ends_their_watches() {
             sessions.push((front_end, session));
         }
         let mut watch = WatchStream::open(&sessions[0].1).await;
-        watch.create("app/key", revision).await.unwrap();
+        watch.create("app/key", revision.0).await.unwrap();
 
         secured.client("alice").access().rotate_token_key().await.unwrap();
         assert_eq!(watch.next().await, Err(Rejection::Unauthenticated));
@@ -189,14 +193,14 @@ fn requiring_tls_ends_a_plaintext_etcd_watch() {
         plain.login("ci", "ci").await.unwrap();
         let mut plain = WatchStream::open(&plain).await;
         let mut encrypted = WatchStream::open(&secured.session(FrontEnd::Grpc, "ci").await).await;
-        let revision = secured.root.put("app/key", 0).await;
+        let revision = secured.root.put("app/key", LeaseId::NONE).await;
         for watch in [&mut plain, &mut encrypted] {
-            watch.create("app/key", revision - 1).await.unwrap();
+            watch.create("app/key", (revision - 1).0).await.unwrap();
             assert_eq!(watch.next().await, ok(&["app/key"]));
         }
 
         secured.root.change_access(AccessChange::RequireTls(true)).await;
-        secured.root.put("app/key", 0).await;
+        secured.root.put("app/key", LeaseId::NONE).await;
         assert_eq!(encrypted.next().await, ok(&["app/key"]));
         let closed = in_time(plain.responses.next()).await.expect_err("no event in plain text");
         assert_eq!(closed.code, None, "the connection is closed: {closed}");

@@ -64,10 +64,10 @@ async fn many_watches_get_a_large_delete_that_follows_their_puts() {
         sender.send(Watching::Create(create(key))).await.unwrap();
         assert!(next(&mut responses).await.created);
     }
-    let first = kv.revision().await.unwrap().cast_signed() + 1;
+    let first = kv.revision().await.unwrap().0.cast_signed() + 1;
     try_join_all((0..PUTS).map(|_| kv.put("a", "").into_future())).await.unwrap();
     kv.delete(kv_client::all()).await.unwrap();
-    let last = kv.put("a", "").await.unwrap().revision.cast_signed();
+    let last = kv.put("a", "").await.unwrap().revision.0.cast_signed();
     let (mut received, mut complete) = (BTreeMap::<i64, Vec<i64>>::new(), 0);
     while complete < WATCHES {
         let response = next(&mut responses).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use kv_client::{Client, ErrorKind};
 use kv_test_client::value;
 use kv_testbed::{Cluster, Setup, until};
-use kv_types::{BackupChange, BackupReport, Growing};
+use kv_types::{BackupChange, BackupReport, Growing, Revision};
 use tokio::time::sleep;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -13,7 +13,7 @@ const QUOTA: u64 = 4 << 20;
 const VALUE_BYTES: usize = 50 << 10;
 const REPORT: &str = "was compacted early";
 
-async fn is_readable(kv: &Client, revision: u64) -> bool {
+async fn is_readable(kv: &Client, revision: Revision) -> bool {
     let read = kv.get("key").at(revision).await;
     read.inspect_err(|error| assert_eq!(error.kind(), ErrorKind::Compacted, "{error}")).is_ok()
 }
@@ -29,7 +29,7 @@ async fn fill(cluster: &Cluster, history: usize) -> u64 {
             break;
         }
     }
-    first
+    first.0
 }
 
 /// Returns whether a node with a nearly full quota keeps all its history for some minutes.
@@ -40,7 +40,7 @@ fn keeps_history(config: (usize, Duration), chosen: Option<usize>, history: usiz
     setup.run(async |cluster| {
         let first = fill(cluster, history).await;
         sleep(2 * MINUTE).await;
-        let is_kept = is_readable(&cluster.client(), first).await;
+        let is_kept = is_readable(&cluster.client(), Revision(first)).await;
         assert_eq!(cluster.log(1).contains(REPORT), !is_kept, "only a loss is reported");
         is_kept
     })

@@ -3,7 +3,7 @@
 use std::{cell::Cell, sync::Arc, time::Duration};
 
 use futures::{FutureExt as _, future::join_all};
-use kv_client::{Client, ClientBuilder, Credentials};
+use kv_client::{Client, ClientBuilder, Credentials, LeaseId};
 use kv_server::config::OperationsConfig;
 use kv_test_client::{FrontEnd, Op, Session};
 use kv_testbed::{Cluster, Setup, eventually};
@@ -45,7 +45,7 @@ impl Secured<'_> {
             let mut root =
                 Session::connect(FrontEnd::Native, connector, cluster.endpoint(entry)).await;
             for lease in OWNERLESS_LEASES {
-                root.run(Op::Grant { lease, seconds: 3_600 }).await.unwrap();
+                root.run(Op::Grant { lease: LeaseId(lease), seconds: 3_600 }).await.unwrap();
             }
             root.enable_users().await;
             test(Secured { cluster, entry, root }).await;

@@ -6,7 +6,7 @@ use futures::{future::join_all, poll};
 use kv_replica::ReplicaFailure;
 use kv_server::ServerFailure;
 use kv_testbed::{Cluster, Setup, until};
-use kv_types::{Consistency, Fault, TimedRequest};
+use kv_types::{Consistency, Fault, LeaseId, Revision, TimedRequest};
 use lsm_store::vfs::{self, FaultKind, FaultWhen, OpSet};
 use tokio::time::sleep;
 
@@ -67,7 +67,7 @@ fn acknowledged_writes_survive_stop_under_load() {
                 })
             })
             .collect();
-        until("some are done", async || client.status().await.revision > 32).await;
+        until("some are done", async || client.status().await.revision > Revision(32)).await;
         cluster.stop(1).await;
         cluster.restart(1).await;
         let client = Native::connect(cluster, 1).await;
@@ -214,7 +214,8 @@ fn stopping_node_renews_a_lease_and_waits_for_a_slow_reader() {
             client.grant(lease).await;
             client
         };
-        let (mut renewer, mut reader, idle) = tokio::join!(used(1), used(2), used(3));
+        let (mut renewer, mut reader, idle) =
+            tokio::join!(used(LeaseId(1)), used(LeaseId(2)), used(LeaseId(3)));
         reader.send("kv/range", "", r#"{"key":"YQ==","range_end":"Yg=="}"#).await;
         let head = reader.receive_head().await;
         assert!(head.starts_with("HTTP/1.1 200") && head.contains("chunked"), "{head}");
@@ -236,10 +237,11 @@ fn contender_gets_a_lock_that_is_released_during_the_stop() {
             let mut client = connect(cluster, 1).await;
             client.grant(id).await;
             client.send("lock/lock", "", &format!(r#"{{"name":"YQ==","lease":{id}}}"#)).await;
-            until("it has joined the queue", async || cluster.converged().await > id).await;
+            until("it has joined the queue", async || cluster.converged().await > Revision(id.0))
+                .await;
             client
         };
-        let (mut holder, mut contender) = (contend(1).await, contend(2).await);
+        let (mut holder, mut contender) = (contend(LeaseId(1)).await, contend(LeaseId(2)).await);
         holder.receive_ok().await;
         while_draining(cluster, 1, async {
             holder.send("lease/revoke", "", r#"{"ID":1}"#).await;

@@ -10,6 +10,7 @@ use futures::{StreamExt as _, future::join_all, stream};
 use kv_server::config::ServerConfig;
 use kv_test_client::value;
 use kv_testbed::{Cluster, Links, Setup, TIMEOUT, until};
+use kv_types::Revision;
 use tokio::time::Instant;
 
 use crate::{etcd_api::get, native::other_than};
@@ -77,7 +78,7 @@ fn follower_behind_a_full_link_serves_a_read_before_it_has_caught_up() {
         let found = read(cluster.etcd(follower).await, "key").await.unwrap();
         assert_eq!(found.kvs[0].value, "last");
         let applied = cluster.parts(follower).state.applied().revision;
-        assert!(applied.cast_signed() < found.kvs[0].mod_revision);
+        assert!(applied.0.cast_signed() < found.kvs[0].mod_revision);
     });
 }
 
@@ -151,7 +152,7 @@ fn learner_is_promoted_while_the_links_are_saturated() {
         let writes = stream::repeat_with(move || writer.put("k", value(16 << 10)).into_future());
         let flood =
             kv_runtime::spawn(writes.buffer_unordered(24).for_each(async |it| drop(it.unwrap())));
-        until("a queue has formed", async || kv.revision().await.unwrap() > 72).await;
+        until("a queue has formed", async || kv.revision().await.unwrap() > Revision(72)).await;
         let members = kv.with_timeout(TIMEOUT).cluster();
         until("the promotion", async || members.promote(learner).await.is_ok()).await;
         assert!(!flood.is_finished(), "a write has failed");

@@ -10,7 +10,9 @@ use futures::future::join_all;
 use kv_client::ErrorKind;
 use kv_test_client::KEEP_ALIVE;
 use kv_testbed::{Setup, TIMEOUT, until};
-use kv_types::{AdminRequest, AdminResponse, Request, Response, StorageState, TimedRequest};
+use kv_types::{
+    AdminRequest, AdminResponse, LeaseId, Request, Response, StorageState, TimedRequest,
+};
 use tokio::time::{sleep, timeout};
 
 use crate::native::{Native, other_than, put};
@@ -79,8 +81,8 @@ fn slow_request_is_logged_with_its_key() {
 }
 
 /// Renews a lease with etcd's protocol, and returns its TTL in seconds.
-async fn renew(etcd: &Channel, lease: u64) -> Option<i64> {
-    let request = LeaseRequest { id: lease.cast_signed() };
+async fn renew(etcd: &Channel, lease: LeaseId) -> Option<i64> {
+    let request = LeaseRequest { id: lease.0.cast_signed() };
     let response = etcd.ask::<LeaseKeepAliveResponse>(KEEP_ALIVE, &request);
     Some(timeout(TIMEOUT, response).await.ok()?.ok()?.ttl)
 }

@@ -4,7 +4,7 @@ use std::{assert_matches, future::ready, time::Duration};
 
 use etcd_wire::messages::WatchResponse;
 use futures::{StreamExt as _, stream};
-use kv_client::{Client, ErrorKind, WatchEvent};
+use kv_client::{Client, ErrorKind, Revision, WatchEvent};
 use kv_test_client::{WATCH, etcd_watch};
 use kv_testbed::{Cluster, Links, Setup, eventually};
 use tokio::time::{Instant, sleep, timeout};
@@ -112,7 +112,7 @@ fn writes_do_not_wait_for_standbys() {
 fn standby_that_is_cut_off_reports_no_leader_and_ends_watches_that_need_one() {
     run(async |cluster, _kv| {
         let etcd = cluster.etcd(4).await.needing_leader();
-        let requests = stream::iter([etcd_watch("key", 0)]).chain(stream::pending());
+        let requests = stream::iter([etcd_watch("key", Revision::ZERO)]).chain(stream::pending());
         let mut watch = etcd.stream::<WatchResponse>(WATCH, requests).await.unwrap();
         assert!(watch.next().await.unwrap().unwrap().created);
         cluster.partition(&SECOND);

@@ -8,7 +8,7 @@ use kv_client::{
 };
 use kv_testbed::{Cluster, Links, Setup, eventually, until};
 use kv_types::{
-    LEASE_FENCE,
+    LEASE_FENCE, LeaseId,
     health::Health,
     takeover::{Leases, TakeoverPlan},
 };
@@ -24,7 +24,7 @@ async fn plan(kv: &Client) -> TakeoverPlan {
     kv.with_timeout(MINUTE).plan_takeover(Vec::new()).await.unwrap().unwrap()
 }
 
-async fn is_renewed(kv: &Client, lease: u64) -> bool {
+async fn is_renewed(kv: &Client, lease: LeaseId) -> bool {
     kv.keep_alive(&[lease]).await.unwrap()[0].is_some()
 }
 
@@ -147,12 +147,12 @@ fn result_is_observed_with_a_password_however_slow_the_disks() {
 fn older_leases_last_their_ttl_but_are_not_renewed_by_any_leader() {
     run(async |cluster, kv| {
         // The ids say nothing about the age, since clients may choose them.
-        let old = kv.lease(MINUTE).id(u64::MAX >> 1).await.unwrap().id();
+        let old = kv.lease(MINUTE).id(LeaseId(u64::MAX >> 1)).await.unwrap().id();
         kv.put("key", "").lease_id(old).await.unwrap();
         cluster.converged().await;
         kill(cluster, &FIRST);
         let kv = take_over(cluster, 4, &[]).await;
-        let (began, new) = (Instant::now(), kv.lease(MINUTE).id(7).await.unwrap().id());
+        let (began, new) = (Instant::now(), kv.lease(MINUTE).id(LeaseId(7)).await.unwrap().id());
         assert_eq!(
             Vec::from_iter(kv.leases().await.unwrap().iter().map(|it| it.lease)),
             [new, old]

@@ -18,7 +18,7 @@ use kv_client::{
 use kv_runtime::select;
 use kv_test_client::{FrontEnd, Op, Rejection, Session, etcd_watch, strict::authenticate, value};
 use kv_testbed::{Setup, eventually, until};
-use kv_types::{Limit, LimitChange, Resource, Subject};
+use kv_types::{LeaseId, Limit, LimitChange, Resource, Revision, Subject};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::secured::Secured;
@@ -80,7 +80,7 @@ async fn follow(kv: Client, key: String, last: &Cell<u64>) {
     let mut events = kv.watch(only(key)).await.unwrap();
     loop {
         if let WatchEvent::Changes { revision, .. } = events.next().await.unwrap().unwrap() {
-            return last.set(revision);
+            return last.set(revision.0);
         }
     }
 }
@@ -89,7 +89,7 @@ async fn follow(kv: Client, key: String, last: &Cell<u64>) {
 async fn keep_etcd_watches(secured: &Secured<'_>, mut node: u64, count: usize) {
     loop {
         if let Ok(etcd) = etcd_of_ci(secured, node).await {
-            let requests = stream::iter(vec![etcd_watch("app/end", 1); count]);
+            let requests = stream::iter(vec![etcd_watch("app/end", Revision(1)); count]);
             let watch = etcd.stream("etcdserverpb.Watch/Watch", requests.chain(stream::pending()));
             let (mut responses, mut events) = (watch.await.unwrap(), 0);
             while let Ok(Some(WatchResponse { canceled, cancel_reason, events: new, .. })) =
@@ -163,7 +163,7 @@ fn team_with_the_limits_of_the_manual_works_through_a_rolling_restart() {
         let etcd_watches = join_all([1, 2, 3].map(|node| keep_etcd_watches(secured, node, 600)));
         let (end, _, ()) =
             tokio::join!(work, etcd_watches, follow(watcher, "app/end".into(), last));
-        assert_eq!(last.get(), end);
+        assert_eq!(last.get(), end.0);
     });
 }
 
@@ -184,7 +184,7 @@ fn native_watches_move_to_a_node_that_is_at_its_limit() {
             kv.txn().then(puts).commit().await.unwrap().revision
         };
         let (_, written) = tokio::join!(watches, restarts);
-        assert_eq!(last.get(), written);
+        assert_eq!(last.get(), written.0);
     });
 }
 
@@ -193,7 +193,8 @@ fn resumed_watches_are_limited_to_those_of_all_nodes() {
     run(3, async |secured| {
         limit_ci(&secured, &[(Resource::Watches, 2)]).await;
         let etcd = etcd_of_ci(&secured, 1).await.unwrap();
-        let requests = stream::iter(vec![etcd_watch("app/a", 1); 7]).chain(stream::pending());
+        let requests =
+            stream::iter(vec![etcd_watch("app/a", Revision(1)); 7]).chain(stream::pending());
         let mut responses = etcd.stream("etcdserverpb.Watch/Watch", requests).await.unwrap();
         for count in 1..=7 {
             let response: WatchResponse = responses.next().await.unwrap().unwrap();
@@ -213,7 +214,7 @@ fn giving_back_works_when_every_write_is_refused() {
         let mut sessions = Vec::new();
         for (lease, front_end) in (1..).zip(FrontEnd::APIS) {
             let mut session = secured.session(front_end, "ci").await;
-            session.run(Op::Grant { lease, seconds: 600 }).await.unwrap();
+            session.run(Op::Grant { lease: LeaseId(lease), seconds: 600 }).await.unwrap();
             sessions.push((lease, session));
         }
         let console = secured.session(FrontEnd::Console, "ci").await;
@@ -232,9 +233,9 @@ fn giving_back_works_when_every_write_is_refused() {
         assert!(resign.then([transaction::delete("app/leader")]).commit().await.unwrap().succeeded);
         assert_eq!(etcd_unlock(&etcd, key).await.unwrap(), 1);
         for (lease, mut session) in sessions {
-            session.run(Op::Revoke(lease)).await.unwrap();
+            session.run(Op::Revoke(LeaseId(lease))).await.unwrap();
             // These give nothing back.
-            for op in [Op::Revoke(lease), Op::Delete("app/plain")] {
+            for op in [Op::Revoke(LeaseId(lease)), Op::Delete("app/plain")] {
                 secured.cluster.converged().await;
                 assert_matches!(session.run(op).await, Err(Rejection::Limited(_)), "{op:?}");
             }

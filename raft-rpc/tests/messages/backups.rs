@@ -1,12 +1,13 @@
 //! The requests of backups, and their response.
 
+use kv_types::Revision;
 use kv_types::*;
 
 const INCARNATION: Incarnation = Incarnation {
     id: IncarnationId(1),
     origin: IncarnationOrigin::Recovery,
     parent: IncarnationId(2),
-    parent_revision: 3,
+    parent_revision: Revision(3),
     base: 4,
 };
 
@@ -23,7 +24,7 @@ pub(super) fn report() -> Request {
         name: "name".to_owned(),
         id: 2,
         mode: BackupMode::Once,
-        position: 3,
+        position: Revision(3),
         until_ms: 4,
         chain: 5,
         failure: "failure".to_owned(),
@@ -31,14 +32,14 @@ pub(super) fn report() -> Request {
 }
 
 pub(super) const fn begin() -> Request {
-    change(BackupChange::Begin { incarnation: INCARNATION, revision: 5 })
+    change(BackupChange::Begin { incarnation: INCARNATION, revision: Revision(5) })
 }
 
 pub(super) fn changes() -> Request {
     let ranges = vec![KeyRange { start: "a".into(), end: None }];
     request(BackupRequest::Changes(WatchRequest {
         ranges,
-        after: 812,
+        after: Revision(812),
         previous: false,
         wait_ms: 0,
     }))
@@ -48,7 +49,7 @@ pub(super) fn list() -> Response {
     let status = BackupStatus {
         name: "name".to_owned(),
         mode: BackupMode::Snapshot,
-        position: 3,
+        position: Revision(3),
         is_holding: true,
         held_bytes: 4,
         until_ms: 5,

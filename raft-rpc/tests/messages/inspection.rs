@@ -1,6 +1,7 @@
 //! Samples of a node's description, and of relayed statuses.
 
 use kv_types::*;
+use kv_types::{LeaseId, Revision};
 use raft_rpc::*;
 
 use super::{Samples, Side, status};
@@ -24,7 +25,7 @@ pub(super) fn description() -> NodeDescription {
         is_misaddressed: false,
         client_addr_hint: Some("moved".to_owned()),
         etcd_import: Some(EtcdImport {
-            revision: 7,
+            revision: Revision(7),
             hash: "af".to_owned(),
             stage: ImportStage::Done,
         }),
@@ -80,7 +81,7 @@ pub(super) fn add_samples(samples: &mut Samples) {
         ("forward, named members", named_changes()),
         ("forward, inspect", AdminRequest::Inspect { node: 3 }),
         ("forward, announce", AdminRequest::AnnounceMisaddressed { problem: "moved".to_owned() }),
-        ("forward, lease", AdminRequest::Lease { lease: 7 }),
+        ("forward, lease", AdminRequest::Lease { lease: LeaseId(7) }),
     ] {
         samples.request(
             Side::LeaderRequest,

@@ -11,6 +11,7 @@ mod transactions;
 
 use bytes::{Bytes, BytesMut};
 use kv_types::*;
+use kv_types::{LeaseId, Revision};
 use raft_core::{Envelope, LogIndex, LogPos, NodeId, Term};
 use raft_rpc::*;
 use serde::{Serialize, de::DeserializeOwned};
@@ -189,8 +190,11 @@ pub(crate) fn samples() -> Vec<Sample> {
         "administer",
         LeaderRequest::Administer { timeout_ms: 900, request },
     );
-    let written = Ok(Response::Written { revision: 9, previous: None }.into());
-    let response = LeaderResponse::Write(vec![written, Err(Fault::NoLeader { node: 3 })]);
+    let written = Ok(Response::Written { revision: Revision(9), previous: None }.into());
+    let response = LeaderResponse::Write(vec![
+        written,
+        Err(Fault::NoLeader { node: NodeId::new(3).unwrap() }),
+    ]);
     samples.response(Side::LeaderResponse, "forward answer", response);
     for (name, ask) in snapshot_requests() {
         let request = SnapshotsRequest::Fetch { ask };
@@ -227,9 +231,15 @@ fn snapshot_responses() -> Vec<(&'static str, Result<SnapshotPart, SnapshotRefus
     vec![
         ("description", Ok(SnapshotPart::Description(description))),
         ("chunk", Ok(SnapshotPart::Chunk(chunk))),
-        ("not now", Err(SnapshotRefusal::NotNow { node: 3, reason: reason() })),
-        ("unknown", Err(SnapshotRefusal::Unknown { node: 3 })),
-        ("damaged", Err(SnapshotRefusal::Damaged { node: 3, reason: reason() })),
+        (
+            "not now",
+            Err(SnapshotRefusal::NotNow { node: NodeId::new(3).unwrap(), reason: reason() }),
+        ),
+        ("unknown", Err(SnapshotRefusal::Unknown { node: NodeId::new(3).unwrap() })),
+        (
+            "damaged",
+            Err(SnapshotRefusal::Damaged { node: NodeId::new(3).unwrap(), reason: reason() }),
+        ),
     ]
 }
 
@@ -346,10 +356,10 @@ fn key_value() -> KeyValue {
     KeyValue {
         key: bytes("key"),
         value: bytes("value"),
-        create_revision: 3,
-        mod_revision: 5,
+        create_revision: Revision(3),
+        mod_revision: Revision(5),
         version: 2,
-        lease: 0,
+        lease: LeaseId::NONE,
     }
 }
 
@@ -369,7 +379,7 @@ fn kv_requests() -> Vec<(&'static str, Request)> {
             reverse,
             projection,
             revision,
-            consistency: Consistency::AtLeast(40),
+            consistency: Consistency::AtLeast(Revision(40)),
         })
     };
     vec![
@@ -380,7 +390,7 @@ fn kv_requests() -> Vec<(&'static str, Request)> {
         ("put", write(put(Condition::Always))),
         ("put if absent", write(put(Condition::Absent))),
         ("put if value", write(put(Condition::Value(bytes("old"))))),
-        ("put if revision", write(put(Condition::Revision(5)))),
+        ("put if revision", write(put(Condition::Revision(Revision(5))))),
         (
             "delete",
             write(WriteOperation::Delete {
@@ -407,12 +417,12 @@ fn kv_requests() -> Vec<(&'static str, Request)> {
             "get stale",
             Request::Get(GetRequest {
                 key: bytes("key"),
-                revision: Some(12),
+                revision: Some(Revision(12)),
                 consistency: Consistency::Stale { max_age_ms: Some(10_000) },
             }),
         ),
         ("range", range(Projection::KeyValues, Some(100), false, Some(bytes("b")), None)),
-        ("range keys", range(Projection::KeysOnly, None, true, None, Some(8))),
+        ("range keys", range(Projection::KeysOnly, None, true, None, Some(Revision(8)))),
         ("range count", range(Projection::Count, None, false, None, None)),
         ("members", Request::Admin(AdminRequest::Members)),
         ("change members", Request::Admin(AdminRequest::ChangeMembers { changes: changes() })),
@@ -422,10 +432,16 @@ fn kv_requests() -> Vec<(&'static str, Request)> {
         ),
         ("transaction", write(WriteOperation::Transaction(transaction()))),
         ("grant lease", write(WriteOperation::GrantLease { ttl_ms: 10_000 })),
-        ("revoke lease", write(WriteOperation::RevokeLease { lease: 300 })),
-        ("compact", write(WriteOperation::Compact { revision: 40_211 })),
-        ("raise revision", write(WriteOperation::RaiseRevision { revision: 10_000_000_812 })),
-        ("keep alive", Request::Admin(AdminRequest::KeepAlive { leases: vec![300, 301] })),
+        ("revoke lease", write(WriteOperation::RevokeLease { lease: LeaseId(300) })),
+        ("compact", write(WriteOperation::Compact { revision: Revision(40_211) })),
+        (
+            "raise revision",
+            write(WriteOperation::RaiseRevision { revision: Revision(10_000_000_812) }),
+        ),
+        (
+            "keep alive",
+            Request::Admin(AdminRequest::KeepAlive { leases: vec![LeaseId(300), LeaseId(301)] }),
+        ),
         ("leases", Request::Admin(AdminRequest::Leases)),
         ("raise level", Request::Admin(AdminRequest::RaiseLevel { to: 2 })),
         (
@@ -433,9 +449,9 @@ fn kv_requests() -> Vec<(&'static str, Request)> {
             write(WriteOperation::Update(Growing(Update {
                 key: bytes("key"),
                 value: bytes("value"),
-                condition: Condition::Revision(5),
+                condition: Condition::Revision(Revision(5)),
                 return_previous: true,
-                lease: 300,
+                lease: LeaseId(300),
                 keep_value: false,
                 keep_lease: true,
             }))),
@@ -443,7 +459,10 @@ fn kv_requests() -> Vec<(&'static str, Request)> {
         ("access", Request::Admin(AdminRequest::Access)),
         ("access backup", Request::Admin(AdminRequest::AccessBackup)),
         ("lock keys", Request::Admin(AdminRequest::LockKeys { queue: Some("nightly".into()) })),
-        ("stamps", Request::Admin(AdminRequest::Stamps { changes: vec![(7, "mode".into())] })),
+        (
+            "stamps",
+            Request::Admin(AdminRequest::Stamps { changes: vec![(Revision(7), "mode".into())] }),
+        ),
         ("revision at", Request::Admin(AdminRequest::RevisionAt { unix_ms: 1_772_356_200_123 })),
         (
             "record backup",
@@ -452,32 +471,35 @@ fn kv_requests() -> Vec<(&'static str, Request)> {
         ("list backups", backups::request(BackupRequest::List)),
         ("report backup", backups::report()),
         ("drop backup", backups::change(BackupChange::Drop { name: "name".to_owned() })),
-        ("release holds", backups::change(BackupChange::Release { upto: 812 })),
+        ("release holds", backups::change(BackupChange::Release { upto: Revision(812) })),
         ("begin incarnation", backups::begin()),
         ("held changes", backups::changes()),
         ("defragment", Request::Admin(AdminRequest::Defragment)),
         ("space", space::request()),
         ("ordered transaction", write(WriteOperation::Ordered(ordered()))),
-        ("grant lease as", write(WriteOperation::GrantLeaseAs { lease: 7, ttl_ms: 10_000 })),
+        (
+            "grant lease as",
+            write(WriteOperation::GrantLeaseAs { lease: LeaseId(7), ttl_ms: 10_000 }),
+        ),
         (
             "import",
             write(WriteOperation::Import(Import {
-                after: 1,
+                after: Revision(1),
                 changes: vec![Change {
-                    revision: 300,
+                    revision: Revision(300),
                     key: bytes("key"),
                     now: Some(key_value()),
                     previous: None,
                 }],
-                revision: 301,
-                oldest: 2,
+                revision: Revision(301),
+                oldest: Revision(2),
             })),
         ),
         (
             "watch",
             Request::Watch(WatchRequest {
                 ranges: vec![KeyRange { start: bytes("a"), end: Some(bytes("b")) }],
-                after: 812,
+                after: Revision(812),
                 previous: true,
                 wait_ms: 30_000,
             }),
@@ -500,15 +522,21 @@ fn changes() -> Vec<MemberChange> {
 fn responses() -> Vec<(&'static str, Result<Response, Fault>)> {
     vec![
         ("session", Ok(Response::Session { id: 300 })),
-        ("written", Ok(Response::Written { revision: 6, previous: Some(key_value()) })),
-        ("deleted", Ok(Response::Deleted { revision: 7, count: 2, previous: None })),
-        ("refused", Ok(Response::Refused { revision: 7, current: Some(key_value()) })),
-        ("value", Ok(Response::Value { revision: 7, found: Some(key_value()) })),
-        ("page", Ok(Response::Page { revision: 7, items: vec![key_value()], more: true })),
-        ("count", Ok(Response::Count { revision: 7, count: 34_006 })),
+        ("written", Ok(Response::Written { revision: Revision(6), previous: Some(key_value()) })),
+        ("deleted", Ok(Response::Deleted { revision: Revision(7), count: 2, previous: None })),
+        ("refused", Ok(Response::Refused { revision: Revision(7), current: Some(key_value()) })),
+        ("value", Ok(Response::Value { revision: Revision(7), found: Some(key_value()) })),
+        (
+            "page",
+            Ok(Response::Page { revision: Revision(7), items: vec![key_value()], more: true }),
+        ),
+        ("count", Ok(Response::Count { revision: Revision(7), count: 34_006 })),
         (
             "members",
-            Ok(Response::Admin(AdminResponse::Members { revision: 7, members: status().members })),
+            Ok(Response::Admin(AdminResponse::Members {
+                revision: Revision(7),
+                members: status().members,
+            })),
         ),
         (
             "handed over",
@@ -518,7 +546,7 @@ fn responses() -> Vec<(&'static str, Result<Response, Fault>)> {
         (
             "leases",
             Ok(Response::Admin(AdminResponse::Leases(vec![LeaseStatus {
-                lease: 300,
+                lease: LeaseId(300),
                 ttl_ms: 10_000,
                 left_ms: 7_000,
             }]))),
@@ -526,21 +554,21 @@ fn responses() -> Vec<(&'static str, Result<Response, Fault>)> {
         (
             "transaction",
             Ok(Response::Transaction {
-                revision: 9,
+                revision: Revision(9),
                 result: Nested::new(TransactionResult {
                     succeeded: true,
-                    results: vec![Response::Written { revision: 9, previous: None }],
+                    results: vec![Response::Written { revision: Revision(9), previous: None }],
                 }),
             }),
         ),
-        ("lease", Ok(Response::Lease { lease: 300, ttl_ms: 10_000 })),
-        ("compacted to", Ok(Response::Compacted { oldest: 40_211 })),
+        ("lease", Ok(Response::Lease { lease: LeaseId(300), ttl_ms: 10_000 })),
+        ("compacted to", Ok(Response::Compacted { oldest: Revision(40_211) })),
         (
             "changes",
             Ok(Response::Changes {
-                revision: 9,
+                revision: Revision(9),
                 changes: vec![Change {
-                    revision: 5,
+                    revision: Revision(5),
                     key: bytes("key"),
                     now: Some(key_value()),
                     previous: None,
@@ -550,22 +578,28 @@ fn responses() -> Vec<(&'static str, Result<Response, Fault>)> {
         (
             "not leader",
             Err(Fault::NotLeader {
-                node: 2,
-                hint: Some(1),
+                node: NodeId::new(2).unwrap(),
+                hint: Some(NodeId::new(1).unwrap()),
                 hint_addr: Some("127.0.0.1:3331".to_owned()),
             }),
         ),
-        ("no leader", Err(Fault::NoLeader { node: 2 })),
-        ("overloaded", Err(Fault::Overloaded { node: 2, retry_after_ms: 50 })),
-        ("timeout", Err(Fault::Timeout { node: 2 })),
+        ("no leader", Err(Fault::NoLeader { node: NodeId::new(2).unwrap() })),
+        (
+            "overloaded",
+            Err(Fault::Overloaded { node: NodeId::new(2).unwrap(), retry_after_ms: 50 }),
+        ),
+        ("timeout", Err(Fault::Timeout { node: NodeId::new(2).unwrap() })),
         (
             "outcome unknown",
-            Err(Fault::OutcomeUnknown { node: 2, reason: "connection lost".to_owned() }),
+            Err(Fault::OutcomeUnknown {
+                node: NodeId::new(2).unwrap(),
+                reason: "connection lost".to_owned(),
+            }),
         ),
         (
             "too large",
             Err(Fault::TooLarge {
-                node: 2,
+                node: NodeId::new(2).unwrap(),
                 what: "value".to_owned(),
                 size: 5_452_595,
                 limit: 1_048_576,
@@ -573,8 +607,15 @@ fn responses() -> Vec<(&'static str, Result<Response, Fault>)> {
             }),
         ),
         ("bad input", Err(Fault::BadInput { reason: "a key is empty".to_owned() })),
-        ("compacted", Err(Fault::Compacted { requested: 812, oldest: 40_211 })),
-        ("future revision", Err(Fault::FutureRevision { node: 2, requested: 9, current: 8 })),
+        ("compacted", Err(Fault::Compacted { requested: Revision(812), oldest: Revision(40_211) })),
+        (
+            "future revision",
+            Err(Fault::FutureRevision {
+                node: NodeId::new(2).unwrap(),
+                requested: Revision(9),
+                current: Revision(8),
+            }),
+        ),
         ("session expired", Err(Fault::SessionExpired { session: 300 })),
         (
             "bad sequence",
@@ -584,23 +625,29 @@ fn responses() -> Vec<(&'static str, Result<Response, Fault>)> {
                 reason: "acknowledged before".to_owned(),
             }),
         ),
-        ("too stale", Err(Fault::TooStale { node: 2, age_ms: 900, max_age_ms: 500 })),
-        ("shutting down", Err(Fault::ShuttingDown { node: 2 })),
-        ("storage", Err(Fault::Storage { node: 2, reason: "no space".to_owned() })),
+        (
+            "too stale",
+            Err(Fault::TooStale { node: NodeId::new(2).unwrap(), age_ms: 900, max_age_ms: 500 }),
+        ),
+        ("shutting down", Err(Fault::ShuttingDown { node: NodeId::new(2).unwrap() })),
+        (
+            "storage",
+            Err(Fault::Storage { node: NodeId::new(2).unwrap(), reason: "no space".to_owned() }),
+        ),
         (
             "change refused",
             Err(Fault::ChangeRefused {
-                node: 2,
+                node: NodeId::new(2).unwrap(),
                 reason: "node 9 is no member".to_owned().into(),
                 retry_after_ms: 50,
             }),
         ),
-        ("lease not found", Err(Fault::LeaseNotFound { lease: 300 })),
+        ("lease not found", Err(Fault::LeaseNotFound { lease: LeaseId(300) })),
         ("level raised", Ok(Response::Admin(AdminResponse::LevelRaised { level: 2 }))),
         (
             "unsupported",
             Err(Fault::Unsupported {
-                node: 2,
+                node: NodeId::new(2).unwrap(),
                 reason: "node 1 is too old".to_owned(),
                 advice: "install release 0.2.0 or newer on it".to_owned(),
             }),
@@ -608,7 +655,7 @@ fn responses() -> Vec<(&'static str, Result<Response, Fault>)> {
         (
             "denied",
             Err(Fault::Denied {
-                node: 2,
+                node: NodeId::new(2).unwrap(),
                 reason: "ci may not write b".to_owned(),
                 advice: "it may write a".to_owned(),
             }),
@@ -616,7 +663,7 @@ fn responses() -> Vec<(&'static str, Result<Response, Fault>)> {
         (
             "login refused",
             Err(Fault::LoginRefused {
-                node: 2,
+                node: NodeId::new(2).unwrap(),
                 reason: "the password is wrong".into(),
                 retry_after_ms: 1_000,
             }),
@@ -635,12 +682,19 @@ fn responses() -> Vec<(&'static str, Result<Response, Fault>)> {
         (
             "revision at",
             Ok(Response::Admin(AdminResponse::RevisionAt {
-                revision: Some(7),
+                revision: Some(Revision(7)),
                 oldest_unix_ms: 300,
             })),
         ),
         ("access backup", Ok(Response::Admin(AdminResponse::AccessBackup(access::backup())))),
-        ("no space", Err(Fault::DiskFull { node: 2, free: 4_096, needed: 268_435_456 })),
+        (
+            "no space",
+            Err(Fault::DiskFull {
+                node: NodeId::new(2).unwrap(),
+                free: 4_096,
+                needed: 268_435_456,
+            }),
+        ),
     ]
 }
 
@@ -653,7 +707,7 @@ fn status() -> NodeStatus {
         voter: true,
         term: 5,
         leader: Some(1),
-        revision: 812,
+        revision: Revision(812),
         last_index: 903,
         commit_index: 902,
         applied_index: 901,

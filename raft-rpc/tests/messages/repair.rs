@@ -1,20 +1,27 @@
 //! Samples of the repair protocol.
 
-use kv_types::{RepairRequest, RepairResponse};
+use kv_types::{RepairRequest, RepairResponse, Revision};
 use raft_core::{LogIndex, LogPos, Term};
 use raft_rpc::{RepairsRequest, RepairsResponse};
 
 use super::{Samples, Side, bytes};
 
 pub(super) fn add_samples(samples: &mut Samples) {
-    let version = || (bytes("key"), 7);
+    let version = || (bytes("key"), Revision(7));
     let (smallest, largest, after) = (bytes("a"), bytes("z"), Some(version()));
     let end = LogPos { term: Term(3), index: LogIndex(40) };
     for (name, request) in [
         ("status", RepairRequest::Status),
         (
             "versions",
-            RepairRequest::Versions { smallest, largest, since: 2, upto: 9, floor: 5, after },
+            RepairRequest::Versions {
+                smallest,
+                largest,
+                since: Revision(2),
+                upto: Revision(9),
+                floor: Revision(5),
+                after,
+            },
         ),
         ("rows", RepairRequest::Rows(vec![version()])),
         ("entries", RepairRequest::Entries { after: end }),

@@ -8,7 +8,7 @@ pub(super) fn transaction() -> Transaction {
     let put = TransactionOperation::Put {
         key: bytes("key"),
         value: bytes("value"),
-        lease: 300,
+        lease: LeaseId(300),
         return_previous: true,
     };
     Transaction {
@@ -17,9 +17,12 @@ pub(super) fn transaction() -> Transaction {
             one(Check::Absent),
             one(Check::Value(Relation::Equal, bytes("value"))),
             one(Check::Version(Relation::NotEqual, 2)),
-            one(Check::CreateRevision(Relation::Less, 3)),
-            one(Check::ModRevision(Relation::Greater, 4)),
-            Compare { keys: CompareKeys::Range(all()), check: Check::Lease(Relation::Equal, 0) },
+            one(Check::CreateRevision(Relation::Less, Revision(3))),
+            one(Check::ModRevision(Relation::Greater, Revision(4))),
+            Compare {
+                keys: CompareKeys::Range(all()),
+                check: Check::Lease(Relation::Equal, LeaseId::NONE),
+            },
         ],
         then: vec![
             put,
@@ -45,12 +48,12 @@ pub(super) fn ordered() -> OrderedTransaction {
         key: bytes("key"),
         value: bytes("value"),
         return_previous: true,
-        lease: 300,
+        lease: LeaseId(300),
         ..Update::default()
     };
     let read = OrderedRead {
         range: all(),
-        revision: Some(7),
+        revision: Some(Revision(7)),
         limit: Some(9),
         reverse: true,
         projection: Projection::KeysOnly,

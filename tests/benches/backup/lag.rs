@@ -7,7 +7,7 @@ use std::{
 };
 
 use clap::Parser;
-use kv_client::Client;
+use kv_client::{Client, Revision};
 use tests::{
     cluster::{Cluster, WAIT_LIMIT},
     keys,
@@ -92,7 +92,7 @@ async fn measure(kv: &Client, destination: &Path, options: &Options) -> (Vec<Dur
             unsaved.insert(revision, at);
             last = last.max(at);
         }
-        let later = unsaved.split_off(&(indexed(destination, "revision") + 1));
+        let later = unsaved.split_off(&Revision(indexed(destination, "revision") + 1));
         lags.extend(std::mem::replace(&mut unsaved, later).into_values().map(|at| at.elapsed()));
         let oldest = unsaved.first_key_value();
         assert!(oldest.is_none_or(|(_, at)| at.elapsed() < WAIT_LIMIT), "the backup has stalled");

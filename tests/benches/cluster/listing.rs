@@ -73,7 +73,7 @@ async fn list(endpoint: &str, keys: usize) -> Outcome<Vec<Duration>> {
             return Err(format!("{} keys after the first {listed}", page.count).into());
         }
         listed += page.kvs.len();
-        request.revision = page.header.map_or(0, |header| header.revision);
+        request.revision = page.header.map_or(Revision::ZERO, |header| header.revision);
         let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
         request.key = [&last.key, &b"\0"[..]].concat().into();
     }

@@ -43,7 +43,7 @@ async fn check(padding: usize, cases: Vec<(txn::Operation, Option<&str>, i32)>) 
         user.write_all(b"y\n").unwrap();
         assert_eq!(apply.wait().await.unwrap().code(), Some(code), "{case}");
         let next = kv.put("next", "").await.unwrap().revision;
-        assert_eq!(next - theirs - 1, u64::from(code == 0), "revisions written after {case}");
+        assert_eq!(next.since(theirs) - 1, u64::from(code == 0), "revisions written after {case}");
     }
 }
 

@@ -1,6 +1,7 @@
 //! `kvctl` as a process, against a fake cluster on real sockets, with lost responses, dead leaders and overloaded
 //! nodes. The transcripts in `tests/tests/kvctl/*.md` cover its normal output.
 
+use raft_core::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::{Child, Command, Stdio};
@@ -14,7 +15,7 @@ use tokio::sync::Semaphore;
 
 /// Ends a call after one attempt. With retries, one could be in flight at the deadline, and the effect would be unknown.
 const REFUSED_FOR_AN_HOUR: Act =
-    Act::Fail(Fault::Overloaded { node: 1, retry_after_ms: 3_600_000 });
+    Act::Fail(Fault::Overloaded { node: NodeId::new(1).unwrap(), retry_after_ms: 3_600_000 });
 
 /// The exit code and output of a run.
 #[derive(Debug)]
@@ -134,7 +135,7 @@ async fn import_preserves_order_per_key() {
     let (fake, at) = cluster(1).await;
     let row = |key: &str, value: &str| (key.to_owned(), value.to_owned());
     let text = jsonl([row("hot", "1"), row("other", "x"), row("hot", "2"), row("hot", "3")]);
-    let overloaded = Fault::Overloaded { node: 1, retry_after_ms: 100 };
+    let overloaded = Fault::Overloaded { node: NodeId::new(1).unwrap(), retry_after_ms: 100 };
     fake.script(1, [Act::Fail(overloaded)]);
     assert_eq!(run_with(&at, &["import", "-"], &text).await.code, 0);
     assert_eq!(fake.value("hot").as_deref(), Some(&b"3"[..]));
@@ -147,10 +148,11 @@ async fn import_retries_transient_failures() {
     let rows: Vec<(String, String)> =
         (0..3000).map(|number| (format!("row/{number}"), number.to_string())).collect();
     let no_leader = |node| Act::Fail(Fault::NoLeader { node });
-    let unknown = Fault::OutcomeUnknown { node: 1, reason: "leader changed".into() };
+    let unknown =
+        Fault::OutcomeUnknown { node: NodeId::new(1).unwrap(), reason: "leader changed".into() };
     fake.script(1, [Act::ApplyAndFail(unknown), Act::ApplyAndCut, Act::Cut]);
-    fake.script(2, vec![no_leader(2); 300]);
-    let overloaded = Fault::Overloaded { node: 3, retry_after_ms: 5 };
+    fake.script(2, vec![no_leader(NodeId::new(2).unwrap()); 300]);
+    let overloaded = Fault::Overloaded { node: NodeId::new(3).unwrap(), retry_after_ms: 5 };
     fake.script(3, vec![Act::Fail(overloaded); 300]);
     let outcome =
         run_with(&at, &["-o", "json", "--timeout", "500ms", "import", "-"], &jsonl(rows)).await;
@@ -522,7 +524,7 @@ async fn failures_have_exit_codes_and_hints() {
     let error = outcome.error();
     assert_eq!((&error["kind"], &error["effect"]), (&json!("overloaded"), &json!("none")));
     assert_eq!(error["retryable"], true);
-    fake.always(1, Some(Act::Fail(Fault::NoLeader { node: 1 })));
+    fake.always(1, Some(Act::Fail(Fault::NoLeader { node: NodeId::new(1).unwrap() })));
     let outcome = run(&at, &["--timeout", "2s", "get", "k"]).await;
     assert!(outcome.code == 3 && outcome.stderr.contains("kvctl status"), "{outcome:?}");
     // A lost response: exit 5.

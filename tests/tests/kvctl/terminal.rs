@@ -7,7 +7,7 @@ use std::{
     process::Stdio,
 };
 
-use kv_client::{prefix, transaction as txn};
+use kv_client::{Revision, prefix, transaction as txn};
 use kv_server::testing::TestCluster;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use tests::{
@@ -93,7 +93,7 @@ async fn compaction_needs_confirmation() {
         compact.args(["compact", "2"]).env("KVCTL_ENDPOINTS", &cluster.endpoints()[0]);
         compact.stdout(program.try_clone().unwrap()).stdin(program).stderr(Stdio::null());
         assert_eq!(compact.status().await.unwrap().code(), Some(code));
-        assert_eq!(kv.get("key").at(1).await.is_ok(), has_history);
+        assert_eq!(kv.get("key").at(Revision(1)).await.is_ok(), has_history);
     }
 }
 

@@ -9,7 +9,7 @@ use etcd_wire::{
         LeaseRequest, RangeRequest, RangeResponse,
     },
 };
-use kv_client::Client;
+use kv_client::{Client, LeaseId};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::{
@@ -70,7 +70,10 @@ impl Session {
         let id = self.grant().await?;
         self.renew(id, Lease::Granted).await?;
         if revokes_natively {
-            self.native.revoke_lease(id.cast_unsigned()).await.map_err(|it| it.to_string())?;
+            self.native
+                .revoke_lease(LeaseId(id.cast_unsigned()))
+                .await
+                .map_err(|it| it.to_string())?;
         } else {
             let request = LeaseRequest { id };
             self.load
@@ -100,7 +103,7 @@ impl Session {
             }
         };
         let native = async {
-            let ttls = self.native.keep_alive(&[id.cast_unsigned()]).await;
+            let ttls = self.native.keep_alive(&[LeaseId(id.cast_unsigned())]).await;
             ttls.map(|it| record("a native", it[0].is_some())).map_err(|it| it.to_string())
         };
         let etcd = async {

@@ -114,7 +114,7 @@ impl Ledger {
         self.verify_copy(stored, revision)?;
         // A write that was acknowledged at a later revision than the current one is found by the next check.
         for (acknowledged, key) in self.acknowledged.range(..=revision) {
-            let found = find(stored, key).map_or(0, |it| it.mod_revision);
+            let found = find(stored, key).map_or(0, |it| it.mod_revision.0);
             ensure(found == *acknowledged, || {
                 format!("{key} has revision {found} instead of {acknowledged}")
             })?;

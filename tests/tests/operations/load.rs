@@ -100,8 +100,8 @@ impl Load {
     pub(crate) async fn write(&self, client: &Client, attempt: Attempt) -> Result<u64, String> {
         let written = client.put(attempt.key.clone(), value_of(&attempt.key)).await;
         let revision = written.map_err(|error| error.to_string())?.revision;
-        self.ledger.lock().acknowledge(attempt, revision);
-        Ok(revision)
+        self.ledger.lock().acknowledge(attempt, revision.0);
+        Ok(revision.0)
     }
 
     async fn run(self: Arc<Self>, writer: &'static str) {

@@ -88,7 +88,7 @@ async fn import_of_lost_writes_skips_the_keys_that_have_changed_since() {
         assert_eq!(said.matches("after the takeover").count(), 3, "{said}");
         revisions.push(kv.revision().await.unwrap());
     }
-    assert_eq!([revisions[1] - revisions[0], revisions[2] - revisions[1]], [4, 0]);
+    assert_eq!([revisions[1].since(revisions[0]), revisions[2].since(revisions[1])], [4, 0]);
     assert!(kv.get("large").await.unwrap().unwrap().value == large, "the value differs");
     assert_eq!(
         at_new_site(&cluster, "new del large > /dev/null; new range", 0),

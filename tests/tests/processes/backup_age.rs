@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use kv_types::Revision;
 use tests::cluster::{WAIT_LIMIT, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -20,11 +21,11 @@ async fn backup_age_is_a_metric_and_a_finding() {
         String::from_utf8(cluster.kvctl(&ids, &["doctor"]).stdout).unwrap()
     };
     assert_eq!(age().await, None);
-    kv.raise_revision(5_000).await.unwrap();
+    kv.raise_revision(Revision(5_000)).await.unwrap();
     assert!(doctor(&cluster).contains("advice\tno backup has been recorded"));
 
     kv.record_backup(SystemTime::now() - Duration::from_secs(7_200)).await.unwrap();
-    assert_eq!(kv.revision().await.unwrap(), 5_000, "a record is not a revision");
+    assert_eq!(kv.revision().await.unwrap(), Revision(5_000), "a record is not a revision");
     cluster.kill(ids[0]);
     cluster.start(ids[0]);
     kv.revision().await.unwrap();

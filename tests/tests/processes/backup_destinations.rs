@@ -1,5 +1,6 @@
 //! Destinations that are copied, unmounted, rolled back, full or unreadable.
 
+use kv_types::Revision;
 use tests::{cluster::Cluster, programs};
 
 use crate::{
@@ -57,7 +58,7 @@ async fn an_empty_or_older_destination_takes_no_hold() {
     runner.freeze();
     shell(&cluster, "rm -r dest; mv disk dest", 0);
     runner.thaw();
-    wait_for_revision(&cluster, 6);
+    wait_for_revision(&cluster, Revision(6));
     runner.kill();
     assert_eq!(covered(&cluster), [(2, 6)]);
 
@@ -135,7 +136,7 @@ async fn an_unreadable_or_oversized_file_is_named() {
     std::fs::remove_file(&newest).unwrap();
     // Even root can neither open nor stat this, as with a damaged inode.
     std::os::unix::fs::symlink(&newest, &newest).unwrap();
-    assert_contains(&assert_restores(&cluster, 3), "looking for an older snapshot");
+    assert_contains(&assert_restores(&cluster, Revision(3)), "looking for an older snapshot");
     std::fs::remove_file(&newest).unwrap();
 
     let huge = "truncate -s 3G dest/changes/*2.zst; kvctl backup verify dest";

@@ -3,6 +3,7 @@
 use std::{fs, path::Path};
 
 use kv_test_client::require;
+use kv_types::Revision;
 use tests::{
     cluster::{Cluster, node},
     programs,
@@ -17,7 +18,7 @@ use crate::{
 /// Lua clients round revisions from this one on.
 const LUA_LIMIT: u64 = 100_000_000_000_000;
 
-async fn revision(cluster: &Cluster) -> u64 {
+async fn revision(cluster: &Cluster) -> Revision {
     cluster.client().await.revision().await.unwrap()
 }
 
@@ -59,7 +60,7 @@ async fn recover_ahead_of_the_backup() -> Cluster {
     cluster.forget(node(1));
     cluster.join(&Vec::from_iter(command.split_whitespace().map(str::to_owned)));
     cluster.wait_for_agreement().await;
-    assert!((1 << 40..LUA_LIMIT).contains(&revision(&cluster).await));
+    assert!((1 << 40..LUA_LIMIT).contains(&revision(&cluster).await.0));
     let id = report(&cluster, "kvctl backup list", 0)["incarnation"]["id"].take();
     shell(
         &cluster,
@@ -89,7 +90,7 @@ async fn restored_revisions_rise_and_fit_into_14_digits() {
     for options in ["", "--margin 90000000000000", ""] {
         wipe(&mut cluster, &[]).await;
         shell(&cluster, &format!("kvctl backup restore dest {options}"), 0);
-        let before = std::mem::replace(&mut reached, revision(&cluster).await);
+        let before = std::mem::replace(&mut reached, revision(&cluster).await.0);
         assert!((before + 1..LUA_LIMIT).contains(&reached), "{reached} after {before}");
     }
     let id = report(&cluster, "kvctl backup list", 0)["incarnation"]["id"].take();

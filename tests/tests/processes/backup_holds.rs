@@ -6,7 +6,7 @@ use etcd_wire::{
     client::Channel,
     messages::{HeaderResponse, Nothing},
 };
-use kv_client::ErrorKind;
+use kv_client::{ErrorKind, Revision};
 use serde_json::Value;
 use tests::{
     cluster::{Cluster, node},
@@ -77,7 +77,7 @@ async fn a_backup_reads_history_that_clients_see_as_compacted() {
     restart(&mut cluster).await;
 
     let kv = cluster.client().await;
-    assert_eq!(kv.get("a").at(3).await.unwrap_err().kind(), ErrorKind::Compacted);
+    assert_eq!(kv.get("a").at(Revision(3)).await.unwrap_err().kind(), ErrorKind::Compacted);
     let held = slot(&cluster);
     assert_eq!((&held["revision"], &held["holding"]), (&2.into(), &true.into()));
     assert_ne!(held["held_bytes"], 0);
@@ -94,7 +94,7 @@ async fn a_backup_reads_history_that_clients_see_as_compacted() {
     for (selection, code) in [("2 2 --prefix a", 0), ("6 6 --prefix b", 0), ("2 6 --prefix c", 1)] {
         shell(&cluster, &format!("kvctl diff {selection} --backup dest"), code);
     }
-    assert_restores(&cluster, 6);
+    assert_restores(&cluster, Revision(6));
     assert_eq!(slot(&cluster)["held_bytes"], 0);
 
     shell(&cluster, "kvctl backup drop dest", 0);

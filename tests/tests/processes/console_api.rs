@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_client::Client;
+use kv_client::{Client, LeaseId, Revision};
 use kv_test_client::{
     Visitor,
     console::{fields, text},
@@ -27,7 +27,7 @@ async fn one_node(arguments: &[&str]) -> (Cluster, Client, Visitor) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_folder_is_exported_and_deleted_as_it_was_seen() {
     let (cluster, kv, visitor) = one_node(&["--http-anonymous-edit"]).await;
-    let lease = kv.lease(Duration::from_secs(600)).id((1 << 62) + 1).await.unwrap();
+    let lease = kv.lease(Duration::from_secs(600)).id(LeaseId((1 << 62) + 1)).await.unwrap();
     kv.put_many((0..1_500).map(|at| (format!("a/{at}"), "\"é\n"))).await.unwrap();
     kv.put(b"a/\xff".to_vec(), b"\xfe".to_vec()).lease(&lease).await.unwrap();
     kv.put("a0", "outside").await.unwrap();
@@ -95,7 +95,7 @@ async fn space_tells_live_data_from_history_and_adds_up_to_the_quota() {
     assert_eq!(Vec::from_iter(largest), ["hot", "gone/k", "many/000/k"]);
     assert_eq!(visitor.get("space?prefix=many/").await["quota"], Value::Null);
 
-    kv.compact(visitor.get("session").await["revision"].as_u64().unwrap()).await.unwrap();
+    kv.compact(Revision(visitor.get("session").await["revision"].as_u64().unwrap())).await.unwrap();
     let space = visitor.get("space").await;
     assert_eq!([&space["count"], &space["total"]["history_bytes"]], [2, 0]);
 }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use kv_client::Client;
 use kv_test_client::{FrontEnd, Op, Session, Visitor};
-use kv_types::{BackupChange, BackupReport, Growing};
+use kv_types::{BackupChange, BackupReport, Growing, LeaseId};
 use raft_rpc::TcpConnector;
 use serde_json::Value;
 use tests::{
@@ -193,7 +193,7 @@ async fn a_closed_connection_is_reported(browser: &Browser, address: &str) {
     let connect = async || {
         let session = Session::connect(FrontEnd::Native, Arc::new(TcpConnector), address.into());
         let session = session.await;
-        session.put("other", 0).await;
+        session.put("other", LeaseId::NONE).await;
         let listed = visitor.get("clients").await;
         let clients = listed["clients"].as_array().unwrap().iter().map(|it| &it["client"]);
         let native = clients.filter(|it| it["protocol"] == "native");

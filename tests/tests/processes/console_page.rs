@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_client::Client;
+use kv_client::{Client, LeaseId};
 use kv_test_client::Op;
 use serde_json::Value;
 use tests::{
@@ -296,7 +296,7 @@ async fn lists_fit_a_phone(browser: &Browser) {
 }
 
 async fn lists_leases_and_locks(browser: &Browser, kv: &Client) {
-    let lease = kv.lease(Duration::from_secs(600)).id((1 << 62) + 1).await.unwrap();
+    let lease = kv.lease(Duration::from_secs(600)).id(LeaseId((1 << 62) + 1)).await.unwrap();
     kv.put("service/a", "up").lease(&lease).await.unwrap();
     let _held = kv.lock("nightly").value("worker 7").acquire().await.unwrap();
     browser.click("#sections a", "Leases").await;

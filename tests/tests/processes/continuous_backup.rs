@@ -9,7 +9,7 @@ use std::{
 };
 
 use kv_client::{Client, ErrorKind, all, prefix, transaction::put};
-use kv_types::{AccessChange, RESTORE_MARKER};
+use kv_types::{AccessChange, RESTORE_MARKER, Revision};
 use serde_json::Value;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node},
@@ -68,11 +68,11 @@ pub(crate) fn covered(cluster: &Cluster) -> Vec<(u64, u64)> {
     periods(&report(cluster, "kvctl backup verify dest --allow-gaps", 0))
 }
 
-pub(crate) fn wait_for_revision(cluster: &Cluster, revision: u64) {
+pub(crate) fn wait_for_revision(cluster: &Cluster, revision: Revision) {
     // It is not valid while it awaits a snapshot.
     let verify = "verify() { kvctl backup verify dest \"$@\" || true; }; verify";
     wait_for("the backup to catch up", || {
-        (periods(&report(cluster, verify, 0)).last()?.1 >= revision).then_some(())
+        (periods(&report(cluster, verify, 0)).last()?.1 >= revision.0).then_some(())
     });
 }
 
@@ -93,7 +93,7 @@ fn lines_with(cluster: &Cluster, file: &str, field: &str) -> Vec<Value> {
 
 /// Checks that the backup has the same keys at `revision` as the cluster, with the same metadata.
 #[track_caller]
-pub(crate) fn assert_restores(cluster: &Cluster, revision: u64) -> String {
+pub(crate) fn assert_restores(cluster: &Cluster, revision: Revision) -> String {
     let said = shell(
         cluster,
         &format!("kvctl --yes backup restore dest --to {revision} --save at.zst"),
@@ -144,7 +144,7 @@ async fn wait_for_writes(kv: &Client, count: u64) -> u64 {
     let revision = kv.revision().await.unwrap() + count;
     let mut changes = kv.watch(all()).from_revision(revision).open();
     while futures::StreamExt::next(&mut changes).await.unwrap().unwrap().revision() < revision {}
-    revision
+    revision.0
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -185,7 +185,7 @@ async fn restores_the_second_before_a_mistake_after_losing_everything() {
 
     let before = SystemTime::now() - Duration::from_secs(1);
     let mistake = kv.delete(prefix("config/")).await.unwrap().revision;
-    wait_for_revision(cluster, wait_for_writes(&kv, 10).await);
+    wait_for_revision(cluster, Revision(wait_for_writes(&kv, 10).await));
     stop.send(()).unwrap();
     writer.await.unwrap();
     let (revision, last) = (kv.revision_at(before).await.unwrap(), kv.revision().await.unwrap());
@@ -235,7 +235,7 @@ async fn with_four_segments() -> Cluster {
 async fn every_covered_revision_is_restored_and_no_other() {
     let cluster = with_four_segments().await;
     for revision in 2..=8 {
-        assert_restores(&cluster, revision);
+        assert_restores(&cluster, Revision(revision));
     }
     for (to, reason) in [
         ("1", "it starts at revision 2"),
@@ -267,7 +267,7 @@ async fn every_covered_revision_is_restored_and_no_other() {
     }
 
     // The clock of the backup process does not decide which changes precede a time.
-    let stamps = cluster.client().await.stamps_of([8]).await.unwrap();
+    let stamps = cluster.client().await.stamps_of([Revision(8)]).await.unwrap();
     let to = rfc_3339(&cluster, stamps[0].time.unwrap());
     fs::remove_file(&files(&cluster, "snapshots")[1]).unwrap();
     advance_segment_clocks(&cluster, 300_000);
@@ -318,8 +318,10 @@ async fn missing_or_damaged_file_is_named_before_anything_is_written() {
         fs::write(file, intact).unwrap();
     };
     // An older snapshot stands in for a newer one.
-    damage(&snapshots[1], &|| assert_contains(&assert_restores(&cluster, 8), &name(&snapshots[1])));
-    damage(&segments[1], &|| drop(assert_restores(&cluster, 8)));
+    damage(&snapshots[1], &|| {
+        assert_contains(&assert_restores(&cluster, Revision(8)), &name(&snapshots[1]))
+    });
+    damage(&segments[1], &|| drop(assert_restores(&cluster, Revision(8))));
 
     shell(&cluster, "kvctl del --all --yes", 0);
     let revision = shell(&cluster, "kvctl range --count -o json", 0);
@@ -383,7 +385,7 @@ async fn retention_keeps_what_the_period_needs() {
     assert_eq!(covered(&cluster), [(6, 8)]);
     let counts = || (files(&cluster, "snapshots").len(), files(&cluster, "changes").len());
     assert_eq!(counts(), (1, 7));
-    assert_restores(&cluster, 7);
+    assert_restores(&cluster, Revision(7));
 
     // After a crash, any of the expired files may still exist.
     shell(
@@ -414,14 +416,14 @@ async fn compaction_without_a_hold_leaves_a_reported_gap() {
         let restore = format!("kvctl backup restore dest --to {to}");
         assert_contains(&shell(&cluster, &restore, 4), "there is a gap after revision 8");
     }
-    assert_restores(&cluster, 12);
+    assert_restores(&cluster, Revision(12));
 
     // A watch can start at the compaction revision, even if that is a delete.
     shell(&cluster, "kvctl backup drop dest; kvctl del d; kvctl compact --yes 13", 0);
     restart(&mut cluster).await;
     shell(&cluster, ONCE, 0);
     assert_eq!(covered(&cluster), [(2, 8), (11, 13)]);
-    assert_restores(&cluster, 13);
+    assert_restores(&cluster, Revision(13));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -448,8 +450,8 @@ async fn another_history_is_refused_and_a_restored_one_continues_on_request() {
     assert_eq!(runner.wait().code(), Some(4));
     shell(&cluster, &format!("{ONCE} {consent}"), 0);
     let revision = cluster.client().await.revision().await.unwrap();
-    assert!(revision > 108, "the margin counts from the newest revision: {revision}");
-    assert_eq!(covered(&cluster), [(2, 8), (revision, revision)]);
+    assert!(revision > Revision(108), "the margin counts from the newest revision: {revision}");
+    assert_eq!(covered(&cluster), [(2, 8), (revision.0, revision.0)]);
 
     // Only one cluster at a time, since their number is limited.
     let kept = tempfile::tempdir().unwrap();
@@ -512,7 +514,7 @@ async fn runner_outlasts_its_destination_and_yields_to_another() {
     first.freeze();
     shell(&cluster, "rm dest/changes; mv away dest/changes", 0);
     first.thaw();
-    wait_for_revision(&cluster, 2);
+    wait_for_revision(&cluster, Revision(2));
 
     // Only the signal makes this one write again.
     let second = start(&cluster, "", "dest --interval 1h");
@@ -523,7 +525,7 @@ async fn runner_outlasts_its_destination_and_yields_to_another() {
         assert_eq!(runner.wait().code(), Some(0));
     }
     assert_eq!(covered(&cluster), [(1, 3)]);
-    assert_restores(&cluster, 3);
+    assert_restores(&cluster, Revision(3));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -556,9 +558,9 @@ async fn old_segments_are_merged_and_stay_readable() {
     runner.kill();
     shell(&cluster, ONCE, 0);
     let last = kv.revision().await.unwrap();
-    assert_eq!(covered(&cluster), [(1, last)]);
-    for revision in [2, 100, last] {
-        assert_restores(&cluster, revision);
+    assert_eq!(covered(&cluster), [(1, last.0)]);
+    for revision in [2, 100, last.0] {
+        assert_restores(&cluster, Revision(revision));
     }
 
     let pack = files(&cluster, "merged").remove(0);
@@ -603,7 +605,7 @@ async fn revisions_without_times_from_0_7_0_are_never_restored_too_late() {
         shell(&cluster, &format!("kvctl --yes backup restore dest --to {to} --save at.zst"), 0);
     assert_contains(&said, "have no recorded times");
     assert_contains(&said, "rebuilt revision 2,");
-    assert_restores(&cluster, 3);
+    assert_restores(&cluster, Revision(3));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,7 +1,7 @@
 //! Watches and locks across leader failures.
 
 use futures::StreamExt as _;
-use kv_client::{Change, Client, WatchEvent, prefix};
+use kv_client::{Change, Client, Revision, WatchEvent, prefix};
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, wait_until},
     process::test_data,
@@ -9,7 +9,7 @@ use tests::{
 };
 
 /// Returns the changes that a watch delivers from revision `from` to `upto`.
-async fn changes_up_to(client: &Client, from: u64, upto: u64) -> Vec<Change> {
+async fn changes_up_to(client: &Client, from: Revision, upto: Revision) -> Vec<Change> {
     let mut events = client.watch(prefix("city/")).from_revision(from).previous().open();
     let mut seen = Vec::new();
     while let Some(event) = events.next().await {
@@ -55,12 +55,12 @@ async fn watch_delivers_changes_once_in_order_across_failovers() {
         .await
         .unwrap();
     };
-    revision_above(&mut cluster, first.node, 5_000).await;
+    revision_above(&mut cluster, first.node, Revision(5_000)).await;
     cluster.kill(first.node);
     let others = cluster.others(first.node);
     let second = cluster.wait_for_leader_above(first.term, &others).await;
     cluster.start(first.node);
-    revision_above(&mut cluster, second.node, 20_000).await;
+    revision_above(&mut cluster, second.node, Revision(20_000)).await;
     cluster.kill(second.node);
 
     let output = import.await.unwrap();

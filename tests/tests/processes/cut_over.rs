@@ -15,6 +15,7 @@ use etcd_wire::{
     messages::{PutRequest, PutResponse},
 };
 use kv_test_client::require;
+use kv_types::LeaseId;
 use rustix::process::Signal;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, free_ports, node, wait_until},
@@ -167,7 +168,10 @@ async fn only_one_store_serves_before_and_after() {
     assert_eq!(shell(&cluster, &probes, 0).trim(), "200 200 200");
     assert_eq!(try_put(&new).await, Some(last + 1));
     let kv = cluster.client().await;
-    assert_eq!(kv.leases().await.unwrap().iter().map(|it| it.lease).collect::<Vec<_>>(), [1, 3]);
+    assert_eq!(
+        kv.leases().await.unwrap().iter().map(|it| it.lease).collect::<Vec<_>>(),
+        [LeaseId(1), LeaseId(3)]
+    );
     let cleaned = wait_until(WAIT_LIMIT, async || {
         let backup = kv.access().backup().await.unwrap();
         backup.is_empty().then_some(()).ok_or(format!("{backup:?}"))

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use kv_types::Revision;
 use serde_json::Value;
 use tests::{process::Process, programs, releases::V0_5_0};
 
@@ -16,7 +17,7 @@ struct Counters {
     cluster_id: u64,
     term: u64,
     index: u64,
-    revision: u64,
+    revision: Revision,
 }
 
 impl Counters {
@@ -46,7 +47,7 @@ impl Site {
             cluster_id: number("/header/cluster_id"),
             term: number("/header/raft_term"),
             index: number("/raftAppliedIndex").min(number("/raftIndex")),
-            revision: number("/header/revision"),
+            revision: Revision(number("/header/revision")),
         }
     }
 

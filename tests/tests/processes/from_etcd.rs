@@ -21,6 +21,7 @@ use etcd_wire::{
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_test_client::require;
+use kv_types::{LeaseId, Revision};
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, free_ports, node, wait_until},
     process::{Process, run},
@@ -166,8 +167,8 @@ async fn migration_loses_no_write_or_event() {
 
     let kv = cluster.client().await;
     let leased = kv.get("leased").await.unwrap().unwrap();
-    assert_eq!((leased.lease, leased.create_revision), (77, 2));
-    assert_eq!(kv.revoke_lease(77).await.unwrap().count, 1);
+    assert_eq!((leased.lease, leased.create_revision), (LeaseId(77), Revision(2)));
+    assert_eq!(kv.revoke_lease(LeaseId(77)).await.unwrap().count, 1);
     cluster.stop(node(1));
 }
 
@@ -194,7 +195,7 @@ async fn import_follows_slow_writer_and_copies_short_and_empty_leases() {
     }
     assert_eq!(importing.await.unwrap(), format!("equal at revision {revision}: 2 keys\n"));
     let leases = cluster.client().await.leases().await.unwrap();
-    assert!(leases.iter().any(|it| it.lease == empty.cast_unsigned()), "{leases:?}");
+    assert!(leases.iter().any(|it| it.lease == LeaseId(empty.cast_unsigned())), "{leases:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -221,7 +222,8 @@ async fn imported_leases_last_until_the_first_write() {
     for is_low in [true, false, true] {
         let seen = wait_until(WAIT_LIMIT, async || {
             let leases = kv.leases().await.unwrap();
-            let left_ms = leases.iter().find(|it| it.lease == 77).expect("it has expired").left_ms;
+            let left_ms =
+                leases.iter().find(|it| it.lease == LeaseId(77)).expect("it has expired").left_ms;
             ((left_ms < 1_500) == is_low).then_some(()).ok_or(format!("{left_ms} ms left"))
         });
         seen.await.unwrap();
@@ -252,7 +254,7 @@ async fn import_over_limits_writes_nothing() {
     let refused = cluster.kvctl(&cluster.ids(), &["import", "--from-etcd", &old]);
     let errors = String::from_utf8_lossy(&refused.stderr);
     assert!(errors.contains("revision 5, key kkk"), "{errors}");
-    assert_eq!(cluster.client().await.revision().await.unwrap(), 1);
+    assert_eq!(cluster.client().await.revision().await.unwrap(), Revision(1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -293,7 +295,7 @@ async fn snapshot_restores_into_etcd() {
     let (key, range_end) = (Bytes::from("\0"), Bytes::from("\0"));
     let everything = RangeRequest { key, range_end, ..RangeRequest::default() };
     let in_etcd: RangeResponse = channel.ask("etcdserverpb.KV/Range", &everything).await.unwrap();
-    assert_eq!(in_etcd.header.unwrap().revision.unsigned_abs(), revision);
+    assert_eq!(in_etcd.header.unwrap().revision.unsigned_abs(), revision.0);
     let in_store: Vec<kv_types::KeyValue> =
         kv.range(kv_client::all()).stream().try_collect().await.unwrap();
     let in_etcd: Vec<_> = in_etcd.kvs.into_iter().map(kv_types::KeyValue::from).collect();
@@ -400,12 +402,12 @@ async fn oversized_history_does_not_fail_an_import() {
     shell(&cluster, &format!("{etcdctl} del --prefix during; {etcdctl} lease revoke 1"), 0);
     let kv = cluster.client().await;
     let followed = wait_until(WAIT_LIMIT, async || {
-        (kv.revision().await.unwrap() == floor + 3).then_some(()).ok_or(kvctl.log())
+        (kv.revision().await.unwrap() == Revision(floor + 3)).then_some(()).ok_or(kvctl.log())
     });
     followed.await.unwrap();
-    assert_eq!(kv.get("shrunk").at(floor).await.unwrap().unwrap().version, 2);
+    assert_eq!(kv.get("shrunk").at(Revision(floor)).await.unwrap().unwrap().version, 2);
     assert_eq!(
-        kv.get("shrunk").at(floor - 1).await.unwrap_err().kind(),
+        kv.get("shrunk").at(Revision(floor - 1)).await.unwrap_err().kind(),
         kv_client::ErrorKind::Compacted
     );
 

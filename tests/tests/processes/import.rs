@@ -5,7 +5,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use kv_types::Role;
+use kv_types::{Revision, Role};
 use serde_json::Value;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, wait_until},
@@ -52,13 +52,17 @@ async fn import_survives_failover() {
         .unwrap();
     let at_kill = wait_until(WAIT_LIMIT, async || {
         let revision = cluster.status(old.node).await?.revision;
-        if revision > KILL_ABOVE { Ok(revision) } else { Err(format!("revision {revision}")) }
+        if revision > Revision(KILL_ABOVE) {
+            Ok(revision)
+        } else {
+            Err(format!("revision {revision}"))
+        }
     })
     .await
     .unwrap();
     cluster.kill(old.node);
     let total = u64::try_from(expected.len()).unwrap();
-    assert!(at_kill < total, "the import was over before the leader was killed");
+    assert!(at_kill < Revision(total), "the import was over before the leader was killed");
 
     // Wait on a blocking thread, to keep the runtime free.
     let output =
@@ -73,7 +77,7 @@ async fn import_survives_failover() {
         .wait_for_status(old.node, "follows again", |status| status.role == Role::Follower)
         .await;
     let state = cluster.wait_for_equal_states().await;
-    assert_eq!(state.revision, total + 1, "every row took effect exactly once");
+    assert_eq!(state.revision, Revision(total + 1), "every row took effect exactly once");
     for id in ids {
         let export = cluster.kvctl(&[id], &["export", "--stale"]);
         assert_eq!(export.status.code(), Some(0), "{}", String::from_utf8_lossy(&export.stderr));

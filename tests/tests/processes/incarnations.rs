@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, process::Stdio, time::Duration};
 
 use etcd_wire::{client::Channel, messages::WatchResponse};
 use futures::{StreamExt as _, stream};
-use kv_client::{ErrorKind, all};
+use kv_client::{ErrorKind, Revision, all};
 use kv_test_client::{etcd_watch, in_time};
 use tests::{
     cluster::{Cluster, node},
@@ -49,11 +49,11 @@ async fn watches_that_wait_in_the_empty_cluster_end_as_compacted() {
     shell(&cluster, &format!("for n in 1 2 3 4; do kvctl put pod $n; done; {ONCE}"), 0);
     wipe(&mut cluster, &[]).await;
     let channel = Channel::connect(&cluster.endpoint(node(1))).await.unwrap();
-    let requests = stream::iter([etcd_watch("pod", 5)]).chain(stream::pending());
+    let requests = stream::iter([etcd_watch("pod", Revision(5))]).chain(stream::pending());
     let mut etcd =
         channel.stream::<WatchResponse>("etcdserverpb.Watch/Watch", requests).await.unwrap();
     assert!(etcd.next().await.unwrap().unwrap().created);
-    let mut native = cluster.client().await.watch(all()).from_revision(6).open();
+    let mut native = cluster.client().await.watch(all()).from_revision(Revision(6)).open();
     let native = tokio::spawn(async move { native.next().await.unwrap() });
 
     shell(&cluster, "kvctl backup restore dest", 0);
@@ -113,7 +113,7 @@ async fn a_backup_follows_a_recovery_only_on_request() {
     assert_eq!(covered(&cluster), [(2, 2)]);
     shell(&cluster, &format!("{ONCE} {consent}; {ONCE}; {ONCE} {consent}"), 0);
     let revision = cluster.client().await.revision().await.unwrap();
-    assert_eq!(covered(&cluster), [(2, 2), (revision, revision)]);
+    assert_eq!(covered(&cluster), [(2, 2), (revision.0, revision.0)]);
     shell(&cluster, "kvctl backup verify dest", 0);
 }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use kv_client::{Client, prefix};
+use kv_client::{Client, Revision, prefix};
 use serde_json::json;
 use tests::{cluster::Cluster, programs};
 
@@ -33,7 +33,7 @@ async fn put_objects(kv: &Client) -> u64 {
         .await
         .unwrap();
     }
-    kv.revision().await.unwrap()
+    kv.revision().await.unwrap().0
 }
 
 async fn assert_written_in_order(kv: &Client, command: &str) {
@@ -65,7 +65,7 @@ async fn each_object_has_a_revision_of_its_own_and_follows_its_owner() {
     ] {
         let before = kv.revision().await.unwrap();
         shell(&cluster, "admin del --prefix /registry/", 0);
-        assert_eq!(kv.revision().await.unwrap() - before, OBJECTS.len() as u64);
+        assert_eq!(kv.revision().await.unwrap().since(before), OBJECTS.len() as u64);
         shell(&cluster, &format!("admin {command}"), 0);
         assert_written_in_order(&kv, command).await;
     }
@@ -130,7 +130,7 @@ async fn commands_that_write_one_revision_refuse_several_objects() {
     shell(&cluster, "admin apply pods.json --prefix /manifests/", 0);
     shell(&cluster, "admin del --prefix /manifests/", 0);
     let kv = cluster.client().await;
-    assert_eq!(kv.revision().await.unwrap(), 3);
+    assert_eq!(kv.revision().await.unwrap(), Revision(3));
 
     put_objects(&kv).await;
     let delete = |paths: &str, code| {
@@ -172,7 +172,7 @@ async fn deletions_find_objects_under_any_root_and_behind_other_keys() {
     for prefix in ["/registry/", "/"] {
         let before = kv.revision().await.unwrap();
         shell(&cluster, &format!("admin del --prefix {prefix}"), 0);
-        assert_eq!(kv.revision().await.unwrap() - before, 3, "{prefix}");
+        assert_eq!(kv.revision().await.unwrap().since(before), 3, "{prefix}");
     }
 }
 

@@ -83,7 +83,7 @@ impl Filled {
         let etcd = Channel::connect(&cluster.endpoint(node(1))).await.unwrap();
         Self {
             idle_bytes: status_bytes(&cluster, 1, "VmHWM:"),
-            lease: lease.cast_signed(),
+            lease: lease.0.cast_signed(),
             cluster,
             etcd,
         }

@@ -251,7 +251,7 @@ async fn reads_and_renewals_continue_with_a_full_and_a_frozen_follower() {
     let request = RangeRequest { key: "key".into(), ..RangeRequest::default() };
     let found: RangeResponse = etcd.ask("etcdserverpb.KV/Range", &request).await.unwrap();
     assert_eq!(found.kvs[0].value, "before");
-    let request = LeaseRequest { id: lease.cast_signed() };
+    let request = LeaseRequest { id: lease.0.cast_signed() };
     let renewed = in_time(etcd.ask::<LeaseKeepAliveResponse>(KEEP_ALIVE, &request)).await;
     assert_eq!(renewed.unwrap().ttl, TTL.as_secs().cast_signed());
     let through_full = machines.client(&[full, lead.node]);

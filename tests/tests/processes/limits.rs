@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use etcd_wire::messages::{WatchCreateRequest, WatchRequest, Watching};
 use futures::future::join_all;
-use kv_client::{Client, Credentials, Effect, ErrorKind, prefix};
+use kv_client::{Client, Credentials, Effect, ErrorKind, LeaseId, prefix};
 use kv_test_client::{FrontEnd, Op, Outcome, Rejection, in_time, ok, watched};
 use serde_json::Value;
 use tests::{
@@ -46,7 +46,7 @@ fn assert_limited(outcome: Outcome, part: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn full_prefix_refuses_only_its_own_growth() {
     let secured = Secured::start(3).await;
-    secured.root.put("app/a/old", 0).await;
+    secured.root.put("app/a/old", LeaseId::NONE).await;
     assert_contains(
         &admin(&secured, "limit set --prefix app/a/ --keys 2 --size 1KiB", 0),
         "keys\t1\t2",
@@ -140,9 +140,12 @@ async fn rate_delays_first_and_spares_renewals_probes_and_root() {
         0,
     );
     let mut root = secured.session(FrontEnd::Grpc, "alice").await;
-    for op in
-        [Op::Put("any", 1), Op::Get("any"), Op::Watch("any"), Op::Grant { lease: 5, seconds: 60 }]
-    {
+    for op in [
+        Op::Put("any", 1),
+        Op::Get("any"),
+        Op::Watch("any"),
+        Op::Grant { lease: LeaseId(5), seconds: 60 },
+    ] {
         root.run(op).await.unwrap();
     }
     assert_contains(&admin(&secured, "limit set --user alice --writes 1", 4), "has the role root");
@@ -168,9 +171,9 @@ async fn watches_leases_and_connections_are_counted_listed_and_given_back() {
         secured.session(FrontEnd::Native, "ci").await,
         secured.session(FrontEnd::Grpc, "ci").await,
     );
-    second.run(Op::Grant { lease: 1, seconds: 600 }).await.unwrap();
+    second.run(Op::Grant { lease: LeaseId(1), seconds: 600 }).await.unwrap();
     assert_limited(
-        first.run(Op::Grant { lease: 2, seconds: 600 }).await,
+        first.run(Op::Grant { lease: LeaseId(2), seconds: 600 }).await,
         "`leases` of user ci would be exceeded: 1 in use",
     );
     assert_limited(
@@ -221,10 +224,10 @@ async fn watches_leases_and_connections_are_counted_listed_and_given_back() {
     assert!(in_time(waiting).await.is_err(), "the session panics when its connection is closed");
     elsewhere(&format!("clients disconnect {native}"), 1);
 
-    second.run(Op::Revoke(1)).await.unwrap();
-    secured.root.put("app/a", 0).await;
+    second.run(Op::Revoke(LeaseId(1))).await.unwrap();
+    secured.root.put("app/a", LeaseId::NONE).await;
     let mut third = secured.session(FrontEnd::Native, "ci").await;
-    for op in [Op::Watch("app/a"), Op::Grant { lease: 2, seconds: 600 }] {
+    for op in [Op::Watch("app/a"), Op::Grant { lease: LeaseId(2), seconds: 600 }] {
         third.run(op).await.unwrap();
     }
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures::StreamExt as _;
-use kv_client::WatchEvent;
+use kv_client::{Revision, WatchEvent};
 use raft_core::NodeId;
 use serde_json::Value;
 use tests::{
@@ -95,7 +95,7 @@ async fn every_node_is_replaced_during_an_import() {
 
     // The import holds the start of a pipe back, and its writes should meet the changes.
     let kv = cluster.client().await;
-    let mut changes = kv.watch(kv_client::all()).from_revision(1).open();
+    let mut changes = kv.watch(kv_client::all()).from_revision(Revision(1)).open();
     feed(&mut parts);
     while !matches!(changes.next().await.unwrap().unwrap(), WatchEvent::Changes { .. }) {}
     drop((changes, kv));

@@ -14,7 +14,7 @@ use etcd_wire::{
     },
 };
 use futures::{StreamExt as _, future::join_all, stream};
-use kv_client::{Client, Credentials, Secret, prefix, transaction::put};
+use kv_client::{Client, Credentials, Revision, Secret, prefix, transaction::put};
 use tests::{
     cluster::{Cluster, node},
     process::wait_for,
@@ -269,7 +269,7 @@ async fn small_nodes_store_and_delete_more_than_their_memory() {
     let put = async |key| drop(client.put(format!("k/{key}"), value.clone()).await.unwrap());
     stream::iter(0..KEYS).for_each_concurrent(16, put).await;
     client.delete(prefix("k/")).await.unwrap();
-    assert_eq!(cluster.wait_for_equal_states().await.revision, KEYS + 2);
+    assert_eq!(cluster.wait_for_equal_states().await.revision, Revision(KEYS + 2));
     let peaks = [1, 2, 3].map(|id| status_bytes(&cluster, id, "VmHWM:") / MIB);
     assert!(peaks.iter().all(|&peak| peak < 200), "{peaks:?} MiB for 350 MB of data");
 }

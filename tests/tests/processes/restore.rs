@@ -4,7 +4,8 @@ use std::{assert_matches, fs, path::Path, time::Duration};
 
 use futures::StreamExt as _;
 use kv_client::{
-    Client, Conditional, ErrorKind, KeyValue, WatchEvent, all, prefix, transaction::put,
+    Client, Conditional, ErrorKind, KeyValue, LeaseId, Revision, WatchEvent, all, prefix,
+    transaction::put,
 };
 use kv_test_client::require;
 use serde_json::Value;
@@ -71,7 +72,7 @@ async fn restore_keeps_data_and_invalidates_old_revisions() {
     let expected = everything(&client).await;
     // The old cluster advances past the snapshot.
     let late = client.put("changed", "3").await.unwrap().revision;
-    assert!(saved["revision"].as_u64().unwrap() < late, "{saved}");
+    assert!(saved["revision"].as_u64().unwrap() < late.0, "{saved}");
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1, "no temporary file is left");
 
     let (verified, code) = snapshot(&old, &["verify", path]);
@@ -99,7 +100,10 @@ async fn restore_keeps_data_and_invalidates_old_revisions() {
 
     let found = everything(&client).await;
     let pairs = |items: &[KeyValue]| -> Vec<_> {
-        items.iter().map(|it| (it.key.clone(), it.value.clone(), it.lease > 0)).collect()
+        items
+            .iter()
+            .map(|it| (it.key.clone(), it.value.clone(), it.lease != LeaseId::NONE))
+            .collect()
     };
     assert!(pairs(&found) == pairs(&expected), "keys, values or leases differ");
     assert!(found.iter().all(|it| it.version == 1 && it.create_revision > late), "all are new");
@@ -107,7 +111,7 @@ async fn restore_keeps_data_and_invalidates_old_revisions() {
     let held = leases.iter().find(|it| it.ttl_ms == 600_000).expect("the lease is there");
     assert_eq!(client.revoke_lease(held.lease).await.unwrap().count, 2, "with its keys");
 
-    assert_old_revisions_rejected(&client, &expected, late).await;
+    assert_old_revisions_rejected(&client, &expected, late.0).await;
     // The same holds after a restart from disk.
     let leader = new.wait_for_agreement().await;
     new.kill(leader.node);
@@ -119,7 +123,7 @@ async fn restore_keeps_data_and_invalidates_old_revisions() {
     })
     .await
     .unwrap();
-    assert_old_revisions_rejected(&client, &expected, late).await;
+    assert_old_revisions_rejected(&client, &expected, late.0).await;
 }
 
 /// Recreates the state that an interrupted restore of `file` leaves behind.
@@ -127,7 +131,7 @@ async fn simulate_interrupted_restore(client: &Client, file: &Path) {
     let text = zstd::decode_all(fs::File::open(file).unwrap()).unwrap();
     let last = text.trim_ascii_end().rsplit(|byte| *byte == b'\n').next().unwrap();
     let last: Value = serde_json::from_slice(last).unwrap();
-    client.raise_revision(20_000_000_000).await.unwrap();
+    client.raise_revision(Revision(20_000_000_000)).await.unwrap();
     client.put("__restore", last["xxh3"].as_str().unwrap()).await.unwrap();
     client.put("many/00000", "x").await.unwrap();
     client.put("many/00000", "x").await.unwrap();
@@ -135,10 +139,11 @@ async fn simulate_interrupted_restore(client: &Client, file: &Path) {
 
 /// Asserts that revisions of the old store are rejected, not mistaken for revisions of the new one.
 async fn assert_old_revisions_rejected(client: &Client, before: &[KeyValue], late: u64) {
-    let mut watch = client.watch(all()).from_revision(late + 1).open();
+    let mut watch = client.watch(all()).from_revision(Revision(late + 1)).open();
     let error = watch.next().await.unwrap().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Compacted, "{error}");
-    let mut watch = client.watch(prefix("changed")).from_revision(late + 1).resync().open();
+    let mut watch =
+        client.watch(prefix("changed")).from_revision(Revision(late + 1)).resync().open();
     let event = watch.next().await.unwrap().unwrap();
     assert_matches!(&event, WatchEvent::State { items, .. } if items.len() == 1);
     let known = before.iter().find(|it| it.key == "changed").unwrap();

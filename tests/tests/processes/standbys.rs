@@ -2,6 +2,7 @@
 
 use std::process::Stdio;
 
+use kv_types::Revision;
 use raft_core::NodeId;
 use serde_json::Value;
 use tests::{
@@ -205,7 +206,7 @@ async fn backup_follows_a_takeover_although_the_old_site_still_writes_to_it() {
     let mut first = start_backup(&cluster, N1);
     wait_for_log(&mut first, "backing up to");
     cluster.wait_for_success(N1, "put k v");
-    wait_for_revision(&cluster, 3);
+    wait_for_revision(&cluster, Revision(3));
     second.thaw();
     wait_for_log(&mut second, "standing by");
 

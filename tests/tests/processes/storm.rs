@@ -10,7 +10,7 @@ use kv_client::Secret;
 use kv_test_client::{
     FrontEnd, Op, Session, WATCH, etcd_watch, in_time, native_watch, ok, texts, watched,
 };
-use kv_types::{AccessChange, Response};
+use kv_types::{AccessChange, LeaseId, Response};
 
 use crate::secured::Secured;
 
@@ -32,9 +32,9 @@ async fn agents_of_a_dead_leader_log_in_renew_and_resume_at_once() {
     let mut old = connect(FrontEnd::Native, secured.cluster.endpoint(leader)).await;
     old.login("ci", PASSWORD).await.unwrap();
     for lease in 1..=AGENTS {
-        old.run(Op::Grant { lease, seconds: 60 }).await.unwrap();
+        old.run(Op::Grant { lease: LeaseId(lease), seconds: 60 }).await.unwrap();
     }
-    let after = old.put(KEY, 0).await - 1;
+    let after = old.put(KEY, LeaseId::NONE).await - 1;
     secured.cluster.kill(leader);
     secured.cluster.wait_for_agreement().await;
 
@@ -67,7 +67,7 @@ async fn agents_of_a_dead_leader_log_in_renew_and_resume_at_once() {
             watched(responses.next().await.unwrap().unwrap())
         };
         assert_eq!(missed, ok(&[KEY]));
-        session.run(Op::KeepAlive(lease)).await.unwrap();
+        session.run(Op::KeepAlive(LeaseId(lease))).await.unwrap();
     };
     in_time(join_all(agents.into_iter().map(resume))).await;
 }

@@ -17,8 +17,10 @@ use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use kv_client::{Client, tools::import_once};
 use kv_replica::SEED_VERSION;
 use kv_service::{BackgroundJob, Op, Service};
-use kv_state::{FIRST_REVISION, identity::IDENTITY_FILE};
-use kv_types::{BackupChange, ImportStage, IncarnationOrigin, Inspection, Request, WriteRequest};
+use kv_state::identity::IDENTITY_FILE;
+use kv_types::{
+    BackupChange, ImportStage, IncarnationOrigin, Inspection, Request, Revision, WriteRequest,
+};
 use raft_core::{LogIndex, Membership, NodeId};
 use tokio::{
     task::spawn_blocking,
@@ -46,7 +48,7 @@ pub(super) async fn admit_once_replicated(service: &Service, dir: PathBuf) {
     }
     // The state may be that of an import whose users are still to come.
     let is_importing = async |node| matches!(stage_of(service, node).await, Some(Some(stage)) if stage != ImportStage::Done);
-    while *view.access_changes().borrow() == 0 && view.applied().revision > FIRST_REVISION {
+    while *view.access_changes().borrow() == 0 && view.applied().revision > Revision::FIRST {
         let nodes = view.membership().nodes().keys().copied().map(is_importing).collect::<Vec<_>>();
         if !join_all(nodes).await.contains(&true) {
             break;
@@ -137,7 +139,7 @@ impl Importer {
             }
             let done = record.clone();
             self.on_disk(move |dir| done.write(&dir)).await?;
-            tracing::info!(target: LOG_TARGET, revision = view.applied().revision, "imported etcd's database");
+            tracing::info!(target: LOG_TARGET, revision = view.applied().revision.0, "imported etcd's database");
         }
         // After a restart, the state may be behind the record.
         while view.applied().index.0 < record.end_index {
@@ -231,13 +233,15 @@ impl Importer {
         let backend = self.on_disk(open).await?;
         if !is_converted(record) {
             let after = self.service.view().applied().revision;
-            tracing::info!(target: LOG_TARGET, after, revision = record.import.revision, "importing etcd's database");
+            tracing::info!(target: LOG_TARGET, after = after.0, revision = record.import.revision.0, "importing etcd's database");
             let access = backend.access.backup.clone();
             return Ok(import_once(&self.kv, Arc::new(backend), access).await?);
         }
         if self.kv.backups().await?.incarnation.is_none() {
             let incarnation = self.kv.new_incarnation(IncarnationOrigin::Import, 0).await;
-            self.kv.change_backups(BackupChange::Begin { incarnation, revision: 0 }).await?;
+            self.kv
+                .change_backups(BackupChange::Begin { incarnation, revision: Revision::ZERO })
+                .await?;
         }
         // The next entry admits clients, so every node that has it must be past etcd's term.
         let view = self.service.view();

@@ -144,7 +144,7 @@ impl Restore {
         }
         let (revision, hash) = (contents.survey.revision, contents.survey.hash.clone());
         tracing::info!(target: LOG_TARGET,
-            revision,
+            revision = revision.0,
             hash,
             auth = contents.backend.access.backup.enabled,
             "found etcd's database"

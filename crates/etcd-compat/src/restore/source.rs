@@ -138,7 +138,7 @@ impl EtcdSource for Source {
 
     fn convert(&self, assignment: &Assignment, progress: &Progress) -> io::Result<()> {
         let import = EtcdImport { stage: ImportStage::Agreed, ..self.database.import.clone() };
-        tracing::info!(target: LOG_TARGET, revision = import.revision, "importing etcd's database");
+        tracing::info!(target: LOG_TARGET, revision = import.revision.0, "importing etcd's database");
         let dir = &self.config.data_dir;
         Record { import, stamp: self.stamp, end_index: 0 }.write(dir)?;
         self.contents.convert(dir, &self.config, assignment, progress)

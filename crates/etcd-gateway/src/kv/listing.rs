@@ -60,7 +60,7 @@ impl<'a> ListingMemory<'a> {
             return Ok(());
         }
         Err(self.caller.reject(&Fault::ResponseExceedsMemory {
-            node: self.caller.view().id().get(),
+            node: self.caller.view().id(),
             size: bytes as u64,
             limit: self.limit() as u64,
         }))
@@ -100,7 +100,7 @@ pub(crate) async fn with_exclusive_wait<T>(
     caller: &Caller,
     read: impl Future<Output = GrpcResult<Option<T>>>,
 ) -> GrpcResult<T> {
-    let reject = || caller.reject(&Overload::ResponseMemory.at(caller.view().id().get()));
+    let reject = || caller.reject(&Overload::ResponseMemory.at(caller.view().id()));
     let _guard = timeout(caller.timeout, caller.service().memory().large_response())
         .await
         .map_err(|_elapsed| reject())?;

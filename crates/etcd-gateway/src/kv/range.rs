@@ -6,11 +6,12 @@ use kv_service::Charge;
 use kv_state::successor;
 use kv_types::{
     Consistency, GetRequest, KeyRange, KeyValue, Projection, RangeRequest, Request, Response,
+    Revision,
 };
 use tokio::time::Instant;
 
 use crate::{
-    caller::{Caller, signed, unsigned},
+    caller::{Caller, read_revision, signed, unsigned},
     errors::{self, GrpcResult, mismatch},
     kv::listing::{ListingMemory, with_exclusive_wait},
     transport::reply::RangeReply,
@@ -56,7 +57,7 @@ impl Keys {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RangeResult {
     /// The store revision at which the range was read.
-    pub(crate) revision: u64,
+    pub(crate) revision: Revision,
     pub(crate) items: Vec<KeyValue>,
     /// The total number of keys in the range.
     pub(crate) count: u64,
@@ -132,7 +133,7 @@ impl Caller {
         memory: &mut ListingMemory<'_>,
     ) -> GrpcResult<Option<RangeResult>> {
         let (limit, projection) = (order.limit(request), projection(request, order));
-        let revision = Some(unsigned(request.revision)).filter(|revision| *revision > 0);
+        let revision = read_revision(request.revision);
         let consistency = self.consistency(request);
         if let Keys::One(key) = keys {
             let get = GetRequest { key: key.clone(), revision, consistency };
@@ -224,7 +225,7 @@ impl Caller {
             true => Consistency::Stale { max_age_ms: None },
             // That has waited for a quorum already.
             false if request.revision > 0 && self.view().has_applied_forwarded() => {
-                Consistency::AtLeast(0)
+                Consistency::AtLeast(Revision::ZERO)
             }
             false => Consistency::Linearizable,
         }
@@ -234,12 +235,15 @@ impl Caller {
     ///
     /// That revision is taken *before* the read. If the read then succeeds, it would have in that state too, since a compaction is
     /// never undone. A revision that is taken afterwards may follow a compaction that the read did not see.
-    pub(crate) async fn begin_read(&self, request: &messages::RangeRequest) -> GrpcResult<u64> {
+    pub(crate) async fn begin_read(
+        &self,
+        request: &messages::RangeRequest,
+    ) -> GrpcResult<Revision> {
         if request.serializable {
             self.wait_for_reported().await;
         }
         Ok(match (request.revision > 0, request.serializable) {
-            (false, _) => 0,
+            (false, _) => Revision::ZERO,
             (true, true) => self.view().applied().revision,
             (true, false) => Box::pin(self.refresh()).await?,
         })
@@ -313,8 +317,8 @@ const fn has_filters(request: &messages::RangeRequest) -> bool {
 
 /// Returns whether the revisions of a key are within the bounds of a request.
 fn matches_filters(request: &messages::RangeRequest, item: &KeyValue) -> bool {
-    let is_within = |revision: u64, min: i64, max: i64| {
-        (min == 0 || signed(revision) >= min) && (max == 0 || signed(revision) <= max)
+    let is_within = |revision: Revision, min: i64, max: i64| {
+        (min == 0 || signed(revision.0) >= min) && (max == 0 || signed(revision.0) <= max)
     };
     is_within(item.mod_revision, request.min_mod_revision, request.max_mod_revision)
         && is_within(item.create_revision, request.min_create_revision, request.max_create_revision)
@@ -428,6 +432,8 @@ impl Order {
 
 #[cfg(test)]
 mod tests {
+    use kv_types::LeaseId;
+
     use super::*;
 
     #[test]
@@ -435,10 +441,10 @@ mod tests {
         let item = |number: u64| KeyValue {
             key: format!("{number:04}").into(),
             value: Bytes::new(),
-            create_revision: 1,
-            mod_revision: number,
+            create_revision: Revision(1),
+            mod_revision: Revision(number),
             version: number * 7 % 300,
-            lease: 0,
+            lease: LeaseId::NONE,
         };
         let all: Vec<_> = (0..1_000).map(item).collect();
         let request = messages::RangeRequest {
@@ -476,17 +482,22 @@ mod tests {
 
     #[test]
     fn filters_sorts_and_truncates_but_counts_all() {
-        let item = |key: &'static str, version: u64, revision: u64| KeyValue {
+        let item = |key: &'static str, version: u64, revision: Revision| KeyValue {
             key: key.into(),
             value: key.into(),
-            create_revision: 1,
+            create_revision: Revision(1),
             mod_revision: revision,
             version,
-            lease: 0,
+            lease: LeaseId::NONE,
         };
-        let items = vec![item("a", 2, 5), item("b", 1, 6), item("c", 2, 7), item("d", 9, 8)];
+        let items = vec![
+            item("a", 2, Revision(5)),
+            item("b", 1, Revision(6)),
+            item("c", 2, Revision(7)),
+            item("d", 9, Revision(8)),
+        ];
         let respond = |request: messages::RangeRequest| {
-            let found = RangeResult { revision: 9, items: items.clone(), count: 4 };
+            let found = RangeResult { revision: Revision(9), items: items.clone(), count: 4 };
             let response = Order::of(&request).unwrap().response(&request, found, None);
             let keys = response.kvs.iter().map(|it| String::from_utf8(it.key.to_vec()).unwrap());
             (keys.collect::<String>(), response.more, response.count)

@@ -6,11 +6,11 @@
 use etcd_wire::messages::{self, RangeResponse, RangeStreamResponse, SortTarget};
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use kv_state::successor;
-use kv_types::{Consistency, Projection, RangeRequest, Request, Response};
+use kv_types::{Consistency, Projection, RangeRequest, Request, Response, Revision};
 use tonic::Status;
 
 use crate::{
-    caller::{Caller, signed, unsigned},
+    caller::{Caller, read_revision, signed, unsigned},
     errors::{GrpcResult, mismatch, rejected},
     kv::range::{Keys, Order, projection},
     transport::{
@@ -66,7 +66,7 @@ async fn begin(
             limit: None,
             reverse: false,
             projection: projection(&request, order),
-            revision: Some(unsigned(request.revision)).filter(|revision| *revision > 0),
+            revision: read_revision(request.revision),
             consistency: caller.consistency(&request),
         },
         limit: Some(unsigned(request.limit)).filter(|limit| *limit > 0).unwrap_or(u64::MAX),
@@ -99,7 +99,7 @@ struct Cursor {
     chunk_keys: u64,
     sent: u64,
     /// The store's revision when the stream began.
-    header_revision: u64,
+    header_revision: Revision,
     holdings: Holdings,
     /// The memory of the last chunk, until it is encoded.
     memory: Held,

@@ -10,7 +10,7 @@
 use etcd_wire::messages::{
     CompareResult, CompareTarget, Operand, Operation, PutRequest, RequestOp, TxnRequest,
 };
-use kv_types::{Condition, Nested, Response, TransactionResult};
+use kv_types::{Condition, Nested, Response, Revision, TransactionResult};
 
 /// Returns the put and its condition, if that is all that a transaction does.
 pub(crate) fn as_conditional_put(request: &TxnRequest) -> Option<(&PutRequest, Condition)> {
@@ -21,7 +21,9 @@ pub(crate) fn as_conditional_put(request: &TxnRequest) -> Option<(&PutRequest, C
     };
     let condition = match compare.operand {
         None | Some(Operand::ModRevision(0)) => Condition::Absent,
-        Some(Operand::ModRevision(revision)) => Condition::Revision(revision.try_into().ok()?),
+        Some(Operand::ModRevision(revision)) => {
+            Condition::Revision(Revision(revision.try_into().ok()?))
+        }
         Some(_) => return None,
     };
     let compares_revision = compare.target == i32::from(CompareTarget::Mod)

@@ -10,15 +10,15 @@ use etcd_wire::messages::{
 use kv_service::{Charge, Op};
 use kv_state::matches;
 use kv_types::{
-    Check, Compare, CompareKeys, Fault, KeyRange, Nested, OrderedOperation, OrderedRead,
-    OrderedTransaction, Projection, Relation, Request, Response, TransactionResult, WriteOperation,
-    WriteRequest,
+    Check, Compare, CompareKeys, Fault, KeyRange, LeaseId, Nested, OrderedOperation, OrderedRead,
+    OrderedTransaction, Projection, Relation, Request, Response, Revision, TransactionResult,
+    WriteOperation, WriteRequest,
 };
 use tokio::time::Instant;
 use tonic::Status;
 
 use crate::{
-    caller::{Caller, signed, unsigned},
+    caller::{Caller, read_revision, signed},
     errors::{self, GrpcResult, mismatch},
     header::operation_header,
     kv::{
@@ -235,7 +235,7 @@ fn reads(request: &RangeRequest) -> GrpcResult<impl Iterator<Item = OrderedOpera
     let (order, range) =
         (Order::of(request)?, Keys::new(&request.key, &request.range_end)?.range());
     let (limit, projection) = (order.limit(request), projection(request, order));
-    let revision = Some(unsigned(request.revision)).filter(|revision| *revision > 0);
+    let revision = read_revision(request.revision);
     let read = OrderedRead { range, revision, limit, reverse: false, projection };
     let count =
         limit.map(|_| OrderedRead { limit: None, projection: Projection::Count, ..read.clone() });
@@ -296,7 +296,7 @@ fn op_response(
             };
             let succeeded = result.succeeded;
             let responses = branch_responses(nested, result.into_inner())?;
-            let header = operation_header(0);
+            let header = operation_header(Revision::ZERO);
             messages::Outcome::Txn(TxnResponse { header, succeeded, responses })
         }
         None => return Err(errors::key_not_found()),
@@ -334,8 +334,8 @@ fn comparison(compare: &messages::Compare) -> GrpcResult<Compare> {
     };
     let check = match target {
         CompareTarget::Version => Check::Version(relation, number),
-        CompareTarget::Create => Check::CreateRevision(relation, number),
-        CompareTarget::Mod => Check::ModRevision(relation, number),
+        CompareTarget::Create => Check::CreateRevision(relation, Revision(number)),
+        CompareTarget::Mod => Check::ModRevision(relation, Revision(number)),
         CompareTarget::Value => {
             let value = match &compare.operand {
                 Some(Operand::Value(value)) => value.clone(),
@@ -344,7 +344,7 @@ fn comparison(compare: &messages::Compare) -> GrpcResult<Compare> {
             Check::Value(relation, value)
         }
         // Lease ids use all 64 bits and have no meaningful order.
-        CompareTarget::Lease => Check::Lease(lease_relation, lease.cast_unsigned()),
+        CompareTarget::Lease => Check::Lease(lease_relation, LeaseId(lease.cast_unsigned())),
     };
     let keys = match Keys::new(&compare.key, &compare.range_end)? {
         Keys::One(key) => CompareKeys::One(key),

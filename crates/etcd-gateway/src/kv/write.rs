@@ -7,7 +7,8 @@ use etcd_wire::messages::{
 use kv_service::Charge;
 use kv_state::access::Need;
 use kv_types::{
-    Condition, Growing, KeyValue, Request, Response, Update, WriteOperation, WriteRequest,
+    Condition, Growing, KeyValue, LeaseId, Request, Response, Revision, Update, WriteOperation,
+    WriteRequest,
 };
 use tonic::Status;
 
@@ -39,7 +40,7 @@ pub(crate) fn update(request: &PutRequest) -> Update {
         value: request.value.clone(),
         condition: Condition::Always,
         return_previous: request.prev_kv,
-        lease: request.lease.cast_unsigned(),
+        lease: LeaseId(request.lease.cast_unsigned()),
         keep_value: request.ignore_value,
         keep_lease: request.ignore_lease,
     }
@@ -120,13 +121,14 @@ impl Caller {
     pub(crate) async fn compact(&self, request: CompactionRequest) -> GrpcResult<HeaderResponse> {
         // A compaction through another node may not have been applied here yet.
         let current = self.refresh().await?;
-        let (revision, oldest) = (unsigned(request.revision), self.view().known_oldest_revision());
+        let (revision, oldest) =
+            (Revision(unsigned(request.revision)), self.view().known_oldest_revision());
         // If the oldest revision is 1, the store has never been compacted.
-        if request.revision == 0 && oldest == 1 {
+        if request.revision == 0 && oldest == Revision::FIRST {
             self.authorize(Need::Operate)?;
             return Ok(HeaderResponse { header: self.header(current) });
         }
-        if revision < oldest || revision == oldest && oldest > 1 {
+        if revision < oldest || revision == oldest && oldest > Revision::FIRST {
             return Err(errors::compacted());
         }
         let (current, has_effect, response) =
@@ -145,7 +147,7 @@ impl Caller {
 }
 
 /// Returns the revision of a write, the number of keys that it changed, and the previous key-value pair.
-pub(crate) fn write_result(response: Response) -> GrpcResult<(u64, u64, Option<KeyValue>)> {
+pub(crate) fn write_result(response: Response) -> GrpcResult<(Revision, u64, Option<KeyValue>)> {
     match response {
         Response::Written { revision, previous } => Ok((revision, 1, previous)),
         Response::Deleted { revision, count, previous } => Ok((revision, count, previous)),

@@ -16,8 +16,8 @@ use etcd_wire::{
 use kv_state::access::{Need, Rules};
 use kv_types::{
     AccessChange, AccessReport, AdminRequest, BACKUP, Fault, KeyRange, LOCKED_HASH, Login,
-    LoginRefusal, OPERATOR, Permission, READER, ROOT, Request, RoleReport, Secret, UserReport,
-    WriteOperation, bcrypt_cost,
+    LoginRefusal, OPERATOR, Permission, READER, ROOT, Request, Revision, RoleReport, Secret,
+    UserReport, WriteOperation, bcrypt_cost,
 };
 use tonic::{Code, Status};
 
@@ -35,7 +35,7 @@ fn refused(text: &str) -> Status {
 struct Directory {
     report: AccessReport,
     /// The store's revision in the same state.
-    revision: u64,
+    revision: Revision,
     /// True if the state machine applies etcd's rules to this client's changes.
     has_etcd_rules: bool,
 }

@@ -11,7 +11,7 @@ use kv_net::when_woken;
 use kv_runtime::entropy;
 use kv_state::{LONG_TTL_MS_MAX, access::Need};
 use kv_types::{
-    AdminRequest, AdminResponse, LeaseStatus, Request, Response, Threshold, WriteOperation,
+    AdminRequest, AdminResponse, LeaseId, LeaseStatus, Request, Response, Threshold, WriteOperation,
 };
 use tonic::Code;
 
@@ -56,8 +56,8 @@ fn seconds(ms: u64) -> i64 {
 }
 
 /// Returns a random lease id, which is positive like etcd's.
-fn random_id() -> u64 {
-    (entropy() >> 1).max(1)
+fn random_id() -> LeaseId {
+    LeaseId((entropy() >> 1).max(1))
 }
 
 impl Caller {
@@ -73,7 +73,7 @@ impl Caller {
         self.refresh().await?;
         let lease = match request.id.cast_unsigned() {
             0 => random_id(),
-            lease => lease,
+            lease => LeaseId(lease),
         };
         let operation = WriteOperation::GrantLeaseAs { lease, ttl_ms };
         let (revision, _has_effect, response) = self.write_with_revision(operation).await?;
@@ -83,7 +83,7 @@ impl Caller {
             }
             Response::Lease { lease, ttl_ms } => Ok(LeaseGrantResponse {
                 header: self.header(revision),
-                id: signed(lease),
+                id: signed(lease.0),
                 ttl: seconds(ttl_ms),
                 error: String::new(),
             }),
@@ -92,7 +92,7 @@ impl Caller {
     }
 
     pub(crate) async fn revoke(&self, request: LeaseRequest) -> GrpcResult<HeaderResponse> {
-        let operation = WriteOperation::RevokeLease { lease: request.id.cast_unsigned() };
+        let operation = WriteOperation::RevokeLease { lease: LeaseId(request.id.cast_unsigned()) };
         match self.write(operation).await? {
             Response::Deleted { revision, .. } => {
                 Ok(HeaderResponse { header: self.header(revision) })
@@ -105,7 +105,7 @@ impl Caller {
         // A renewal must not wait for the disk, so the header has a local revision. A lease that is alive was so before the
         // renewal, and one that has ended stays so.
         let before = self.revision();
-        let renewed = self.service().keep_alive(&self.ctx, id.cast_unsigned()).await;
+        let renewed = self.service().keep_alive(&self.ctx, LeaseId(id.cast_unsigned())).await;
         let ttl = seconds(renewed.map_err(|error| self.status(&error))?);
         let revision = if ttl > 0 { before } else { self.revision() };
         Ok(LeaseKeepAliveResponse { header: self.header(revision), id, ttl })
@@ -122,7 +122,7 @@ impl Caller {
         &self,
         request: LeaseTimeToLiveRequest,
     ) -> GrpcResult<Charged<LeaseTimeToLiveResponse>> {
-        let lease = request.id.cast_unsigned();
+        let lease = LeaseId(request.id.cast_unsigned());
         // A lease that is hidden from the user's listing must not look expired.
         self.authorize(Need::Something)?;
         // The keys and the revision are of one state. Only the remaining time comes from the leader.
@@ -163,7 +163,7 @@ impl Caller {
             ids.retain(|id| left_ms.contains_key(id));
         }
         ids.sort_by_cached_key(|id| left_ms.get(id).copied().unwrap_or(u64::MAX));
-        let leases = ids.into_iter().map(|id| LeaseRequest { id: signed(id) }).collect();
+        let leases = ids.into_iter().map(|id| LeaseRequest { id: signed(id.0) }).collect();
         Ok(LeaseLeasesResponse { header: self.header(revision), leases })
     }
 }

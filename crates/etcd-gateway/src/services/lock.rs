@@ -14,8 +14,9 @@ use etcd_wire::messages::{
 use futures::{Stream, TryStreamExt as _, stream};
 use kv_service::Charge;
 use kv_types::{
-    Change, Check, Compare, CompareKeys, Condition, Fault, KeyRange, KeyValue, Relation, Request,
-    Response, Transaction, TransactionOperation, WatchRequest, WriteOperation, WriteRequest, only,
+    Change, Check, Compare, CompareKeys, Condition, Fault, KeyRange, KeyValue, LeaseId, Relation,
+    Request, Response, Revision, Transaction, TransactionOperation, WatchRequest, WriteOperation,
+    WriteRequest, only,
 };
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -45,10 +46,10 @@ fn queue_range(name: &[u8]) -> KeyRange {
 /// An entry in the queue of a lock or election.
 struct Contender {
     key: Bytes,
-    created: u64,
+    created: Revision,
     lease: i64,
     /// The store revision at which the contender was enqueued.
-    revision: u64,
+    revision: Revision,
 }
 
 /// A guard that deletes a contender's key if the call is canceled or fails while waiting.
@@ -93,7 +94,7 @@ impl Caller {
         let contender = self.enqueue(&name, lease, &value).await?;
         self.continued().wait_for_turn(&name, &contender).await?;
         let Contender { key, created, lease, revision } = contender;
-        let leader = Some(LeaderKey { name, key, rev: signed(created), lease });
+        let leader = Some(LeaderKey { name, key, rev: signed(created.0), lease });
         Ok(CampaignResponse { header: self.header(revision), leader })
     }
 
@@ -103,7 +104,7 @@ impl Caller {
         let put = TransactionOperation::Put {
             key: leader.key.clone(),
             value: request.value,
-            lease: leader.lease.cast_unsigned(),
+            lease: LeaseId(leader.lease.cast_unsigned()),
             return_previous: false,
         };
         let (succeeded, revision) = self.as_leader(&leader, put).await?;
@@ -137,8 +138,8 @@ impl Caller {
         &self,
         leader: &LeaderKey,
         operation: TransactionOperation,
-    ) -> GrpcResult<(bool, u64)> {
-        let check = Check::CreateRevision(Relation::Equal, unsigned(leader.rev));
+    ) -> GrpcResult<(bool, Revision)> {
+        let check = Check::CreateRevision(Relation::Equal, Revision(unsigned(leader.rev)));
         let when = vec![Compare { keys: CompareKeys::One(leader.key.clone()), check }];
         let transaction = Transaction { when, then: vec![operation], otherwise: Vec::new() };
         match self.write(WriteOperation::Transaction(transaction)).await? {
@@ -157,7 +158,7 @@ impl Caller {
             other => return Err(mismatch(&other)),
         };
         let caller = self.continued();
-        let enqueued = caller.enqueue_with(name, signed(lease), value).await;
+        let enqueued = caller.enqueue_with(name, signed(lease.0), value).await;
         if enqueued.is_err() {
             // If this fails too, the lease expires.
             drop(caller.write(WriteOperation::RevokeLease { lease }).await);
@@ -172,7 +173,7 @@ impl Caller {
         let put = TransactionOperation::Put {
             key: key.clone(),
             value: value.clone(),
-            lease: lease.cast_unsigned(),
+            lease: LeaseId(lease.cast_unsigned()),
             return_previous: false,
         };
         let transaction = Transaction {
@@ -198,7 +199,7 @@ impl Caller {
             Some(Response::Value { found: Some(found), .. }) => {
                 let (created, is_same) = (found.create_revision, found.value == *value);
                 if !is_same {
-                    let (name, rev) = (name.clone(), signed(created));
+                    let (name, rev) = (name.clone(), signed(created.0));
                     let leader = Some(LeaderKey { name, key: key.clone(), rev, lease });
                     self.continued()
                         .proclaim(ProclaimRequest { leader, value: value.clone() })
@@ -212,7 +213,7 @@ impl Caller {
     }
 
     /// Waits until no earlier contender is left, and returns the store revision at that point.
-    async fn wait_for_turn(&self, name: &[u8], contender: &Contender) -> GrpcResult<u64> {
+    async fn wait_for_turn(&self, name: &[u8], contender: &Contender) -> GrpcResult<Revision> {
         let mut guard = WaitGuard { caller: self, key: Some(contender.key.clone()) };
         let mut stopping_since = None;
         loop {
@@ -245,7 +246,7 @@ impl Caller {
     async fn next_changes(
         &self,
         range: KeyRange,
-        mut after: u64,
+        mut after: Revision,
     ) -> GrpcResult<(Vec<Change>, Charge)> {
         // Polls return immediately during shutdown, so this loop would spin.
         while !self.view().is_stopping() {
@@ -269,7 +270,7 @@ impl Caller {
     async fn next_proclaimed(
         &self,
         name: &[u8],
-        mut last: Option<(Bytes, u64)>,
+        mut last: Option<(Bytes, Revision)>,
     ) -> GrpcResult<(Vec<KeyValue>, Charge)> {
         loop {
             let (revision, first, memory) = self.first(name).await?;
@@ -293,7 +294,7 @@ impl Caller {
     }
 
     /// Returns the store revision and the oldest key under a name.
-    async fn first(&self, name: &[u8]) -> GrpcResult<(u64, Option<KeyValue>, Charge)> {
+    async fn first(&self, name: &[u8]) -> GrpcResult<(Revision, Option<KeyValue>, Charge)> {
         let (found, memory) = self.range_all(queue_range(name), false).await?;
         let first = found.items.into_iter().min_by_key(|it| it.create_revision);
         Ok((found.revision, first, memory))

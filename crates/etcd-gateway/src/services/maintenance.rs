@@ -9,13 +9,15 @@ use kv_state::{
     access::{Need, Rules},
     successor,
 };
-use kv_types::{AdminRequest, AdminResponse, Fault, KeyRange, Projection, Request, Response};
+use kv_types::{
+    AdminRequest, AdminResponse, Fault, KeyRange, Projection, Request, Response, Revision,
+};
 use tokio::time::Instant;
 use tonic::Code;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::{
-    caller::{Caller, signed, unsigned},
+    caller::{Caller, read_revision, signed},
     errors::{self, GrpcResult, error, mismatch},
 };
 
@@ -103,10 +105,7 @@ impl Caller {
         loop {
             // As for a historical read, the state in the response is one from before the hash.
             let applied = self.catch_up().await;
-            let revision = match unsigned(request.revision) {
-                0 => applied.revision,
-                revision => revision,
-            };
+            let revision = read_revision(request.revision).unwrap_or(applied.revision);
             if revision > applied.revision {
                 self.authorize(Need::Something)?;
                 return Err(errors::rejected(errors::future_revision()));
@@ -126,16 +125,16 @@ impl Caller {
                 hash,
                 compact_revision: match applied.oldest_revision {
                     // The store has never been compacted.
-                    ..=1 => -1,
-                    oldest => signed(oldest),
+                    Revision(..=1) => -1,
+                    oldest => signed(oldest.0),
                 },
-                hash_revision: signed(revision),
+                hash_revision: signed(revision.0),
             });
         }
     }
 
     #[expect(clippy::cast_possible_truncation, reason = "etcd has 32 bits for a hash")]
-    async fn hash_at(&self, revision: u64) -> GrpcResult<u32> {
+    async fn hash_at(&self, revision: Revision) -> GrpcResult<u32> {
         let mut hash = Xxh3::new();
         let range = KeyRange { start: bytes::Bytes::new(), end: None };
         let mut range_request = kv_types::RangeRequest {
@@ -156,7 +155,9 @@ impl Caller {
                     hash.update(&(bytes.len() as u64).to_le_bytes());
                     hash.update(bytes);
                 }
-                for number in [item.create_revision, item.mod_revision, item.version, item.lease] {
+                for number in
+                    [item.create_revision.0, item.mod_revision.0, item.version, item.lease.0]
+                {
                     hash.update(&number.to_le_bytes());
                 }
             }

@@ -226,6 +226,7 @@ pub(crate) fn meter<A: Send + 'static>(
 #[cfg(test)]
 mod tests {
     use futures::FutureExt as _;
+    use raft_core::NodeId;
 
     use super::*;
 
@@ -233,7 +234,7 @@ mod tests {
 
     #[tokio::test]
     async fn stream_borrows_for_one_message_at_a_time() {
-        let budget = Arc::new(MemoryBudget::new(1, 8 * MIB, None));
+        let budget = Arc::new(MemoryBudget::new(NodeId::new(1).unwrap(), 8 * MIB, None));
         let (account, holdings) = (Account::new(Arc::clone(&budget)), Holdings::default());
         let page = account.try_charge(7 * MIB).unwrap();
         let mut first = Box::pin(holdings.cover(&account, MIB));
@@ -253,7 +254,7 @@ mod tests {
 
     #[tokio::test]
     async fn lease_renewal_is_sent_without_any_memory() {
-        let account = Account::new(Arc::new(MemoryBudget::new(1, MIB, None)));
+        let account = Account::new(Arc::new(MemoryBudget::new(NodeId::new(1).unwrap(), MIB, None)));
         let _all: Vec<_> = std::iter::from_fn(|| account.try_charge(1 << 10)).collect();
         assert!(Holdings::default().cover(&account, 100).now_or_never().is_some());
     }

@@ -14,7 +14,7 @@ use prost::Message;
 use serde::Serialize;
 
 use crate::{
-    errors::{GrpcResult, internal, status_of, timed_out},
+    errors::{GrpcResult, internal, saturated, timed_out},
     transport::{gzip, json::json_len},
 };
 
@@ -89,7 +89,7 @@ impl<A: Message + Serialize> Reply for Charged<A> {
 fn charge_or_reject(data: Vec<u8>, account: &Arc<Account>) -> GrpcResult<Encoded> {
     let mut memory = Charge::default();
     if data.len() > MemoryBudget::SMALL && !account.try_cover(&mut memory, data.len()) {
-        return Err(status_of(&Overload::ResponseMemory.at(0)));
+        return Err(saturated(Overload::ResponseMemory));
     }
     Ok(whole(data, account, memory))
 }
@@ -237,6 +237,7 @@ impl Reply for RangeReply {
 #[cfg(test)]
 mod tests {
     use etcd_wire::{framed, messages::ResponseHeader};
+    use raft_core::NodeId;
 
     use super::*;
 
@@ -250,7 +251,7 @@ mod tests {
         let header = Some(ResponseHeader { revision: 7, ..Default::default() });
         let response =
             RangeResponse { header, kvs: (0..10).map(item).collect(), more: true, count: 11 };
-        let budget = Arc::new(MemoryBudget::new(1, 8 << 20, None));
+        let budget = Arc::new(MemoryBudget::new(NodeId::new(1).unwrap(), 8 << 20, None));
         let account = Account::new(Arc::clone(&budget));
         let reply = || RangeReply {
             response: response.clone(),

@@ -1,6 +1,7 @@
 //! Key-value messages: reads, writes and transactions.
 
 use bytes::Bytes;
+use kv_types::{LeaseId, Revision};
 use serde::{Deserialize, Serialize};
 
 use crate::json;
@@ -190,11 +191,11 @@ impl From<kv_types::KeyValue> for KeyValue {
     fn from(found: kv_types::KeyValue) -> Self {
         Self {
             key: found.key,
-            create_revision: found.create_revision.cast_signed(),
-            mod_revision: found.mod_revision.cast_signed(),
+            create_revision: found.create_revision.0.cast_signed(),
+            mod_revision: found.mod_revision.0.cast_signed(),
             version: found.version.cast_signed(),
             value: found.value,
-            lease: found.lease.cast_signed(),
+            lease: found.lease.0.cast_signed(),
         }
     }
 }
@@ -204,10 +205,10 @@ impl From<KeyValue> for kv_types::KeyValue {
         Self {
             key: found.key,
             value: found.value,
-            create_revision: found.create_revision.cast_unsigned(),
-            mod_revision: found.mod_revision.cast_unsigned(),
+            create_revision: Revision(found.create_revision.cast_unsigned()),
+            mod_revision: Revision(found.mod_revision.cast_unsigned()),
             version: found.version.cast_unsigned(),
-            lease: found.lease.cast_unsigned(),
+            lease: LeaseId(found.lease.cast_unsigned()),
         }
     }
 }

@@ -71,10 +71,12 @@ impl Ages {
 
 #[cfg(test)]
 mod tests {
+    use kv_client::Revision;
+
     use super::*;
 
     const fn id(segment: u64, time_ms: u64) -> SnapshotId {
-        SnapshotId { segment, revision: 1, time_ms, checksum: None }
+        SnapshotId { segment, revision: Revision(1), time_ms, checksum: None }
     }
 
     #[test]

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use kv_types::Revision;
+
 use super::destination::Destination;
 use super::index::Index;
 use super::packs::{self, Fetcher, PackId};
@@ -53,7 +55,7 @@ pub struct Catalog {
 
 impl Catalog {
     /// Returns the highest revision that the backed-up cluster is known to have reached, and the latest time at which it was there.
-    pub(super) fn end(&self, newest: Option<&Segment>) -> (u64, u64) {
+    pub(super) fn end(&self, newest: Option<&Segment>) -> (Revision, u64) {
         let saved = newest.map(|it| (it.header.revision, it.header.until_ms));
         let indexed = self.index.as_ref().ok().map(|it| (it.revision, it.until_ms));
         saved.max(indexed).unwrap_or_default()

@@ -10,7 +10,7 @@ use kv_client::{
     Client, Effect, Error, ErrorKind, all,
     tools::{LeaseHistory as _, mismatch},
 };
-use kv_types::{Change, KeyRange, Response, WatchRequest};
+use kv_types::{Change, KeyRange, LeaseId, Response, Revision, WatchRequest};
 use tokio::time::timeout;
 
 use super::segment::{Changes, Entry, Fingerprint};
@@ -37,8 +37,8 @@ impl Feed<'_> {
     /// compacted. Fails if they do not continue the history that ends with `last`.
     pub(super) async fn read(
         self,
-        (after, last): (u64, Option<Fingerprint>),
-        target: u64,
+        (after, last): (Revision, Option<Fingerprint>),
+        target: Revision,
     ) -> Result<Option<Changes>, BackupError> {
         let mut changes = Changes::after(after)?;
         while changes.revision < target && changes.bytes < SEGMENT_BYTES {
@@ -64,7 +64,7 @@ impl Feed<'_> {
 
     /// Reads one revision that is too large for a response. Only deletes can make it so large, so the keys of the previous
     /// revision show how to divide it.
-    async fn read_in_parts(self, revision: u64) -> Result<Changes, BackupError> {
+    async fn read_in_parts(self, revision: Revision) -> Result<Changes, BackupError> {
         let mut changes = Changes::after(revision - 1)?;
         let mut keys = self.kv.range(all()).keys_only().at(revision - 1).stream();
         let mut start = Some(all().start);
@@ -91,9 +91,9 @@ impl Feed<'_> {
     /// Returns the fingerprint of a revision, if it has changes and is still in the history.
     pub(super) async fn fingerprint(
         self,
-        revision: u64,
+        revision: Revision,
     ) -> Result<Option<Fingerprint>, BackupError> {
-        if revision <= 1 {
+        if revision <= Revision::FIRST {
             return Ok(None);
         }
         Ok(Box::pin(self.read((revision - 1, None), revision))
@@ -130,9 +130,9 @@ impl Feed<'_> {
     async fn page(
         self,
         range: KeyRange,
-        after: u64,
-        target: u64,
-    ) -> Result<(Vec<Entry>, u64), Error> {
+        after: Revision,
+        target: Revision,
+    ) -> Result<(Vec<Entry>, Revision), Error> {
         let page = timeout(self.timeout, self.poll(range, after)).await;
         let (mut changes, revision) = page.map_err(|_elapsed| {
             let message = format!("the changes after revision {after} could not be read in time");
@@ -147,7 +147,11 @@ impl Feed<'_> {
         Ok((entries, revision.min(target)))
     }
 
-    async fn poll(self, range: KeyRange, after: u64) -> Result<(Vec<Change>, u64), Error> {
+    async fn poll(
+        self,
+        range: KeyRange,
+        after: Revision,
+    ) -> Result<(Vec<Change>, Revision), Error> {
         let request =
             WatchRequest { ranges: vec![range], after, previous: false, wait_ms: WAIT_MS };
         loop {
@@ -165,10 +169,10 @@ impl Feed<'_> {
     }
 
     async fn annotate(self, changes: Vec<Change>) -> Result<Vec<Entry>, Error> {
-        let lease_of = |change: &Change| change.now.as_ref().map_or(0, |now| now.lease);
-        let revisions: BTreeSet<u64> = changes.iter().map(|change| change.revision).collect();
+        let lease_of = |change: &Change| change.now.as_ref().map_or(LeaseId::NONE, |now| now.lease);
+        let revisions: BTreeSet<Revision> = changes.iter().map(|change| change.revision).collect();
         let ttls = async {
-            let leased = || changes.iter().filter(|change| lease_of(change) > 0);
+            let leased = || changes.iter().filter(|change| lease_of(change) != LeaseId::NONE);
             let Some((first, last)) = leased().next().zip(leased().next_back()) else {
                 return Ok(BTreeMap::new());
             };
@@ -180,7 +184,7 @@ impl Feed<'_> {
         };
         let (stamps, ttls) =
             futures::try_join!(self.kv.stamps_of(revisions.iter().copied()), ttls)?;
-        let stamps: BTreeMap<u64, _> = revisions.into_iter().zip(stamps).collect();
+        let stamps: BTreeMap<Revision, _> = revisions.into_iter().zip(stamps).collect();
         let entries = changes.into_iter().map(|change| {
             let stamp = stamps.get(&change.revision);
             Entry {

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use kv_client::Stamp;
-use kv_types::{Change, IncarnationId, KeyRange, KeyValue, unix_ms};
+use kv_types::{Change, IncarnationId, KeyRange, KeyValue, Revision, unix_ms};
 
 use super::catalog::{Catalog, readable};
 use super::destination::Destination;
@@ -26,11 +26,11 @@ pub struct History {
     /// Its incarnation at the end of the backup, if that is known.
     pub incarnation: Option<IncarnationId>,
     /// The oldest revision that can be read.
-    pub oldest: u64,
+    pub oldest: Revision,
     /// The oldest revision after the last gap.
-    pub after_gap: u64,
+    pub after_gap: Revision,
     /// The newest revision. There may be gaps before it.
-    pub newest: u64,
+    pub newest: Revision,
 }
 
 impl History {
@@ -56,7 +56,7 @@ impl History {
     }
 
     /// Returns the last revision that was written by `time`.
-    pub async fn revision_at(&self, time: SystemTime) -> Result<u64, BackupError> {
+    pub async fn revision_at(&self, time: SystemTime) -> Result<Revision, BackupError> {
         let target = Target::Time(unix_ms(time));
         let mut replay = self.replay_from(self.base(target)?, target);
         replay.run(|_entry| Ok::<_, BackupError>(())).await?;
@@ -66,8 +66,8 @@ impl History {
     /// Calls `each` with every change after the revision `after` and up to `upto`, in order.
     pub async fn replay<E: From<BackupError>>(
         &self,
-        after: u64,
-        upto: u64,
+        after: Revision,
+        upto: Revision,
         mut each: impl FnMut(Change, Stamp) -> Result<(), E>,
     ) -> Result<(), E> {
         let mut replay =
@@ -95,8 +95,9 @@ impl History {
     /// Returns each key as it was at the revision beside it. Keys must be sorted and distinct; those with revision 0 are skipped.
     ///
     /// This reads a whole snapshot, so ask for all keys at once.
-    pub async fn values(&self, keys: &[(&[u8], u64)]) -> Result<Values, BackupError> {
-        let revisions = || keys.iter().map(|(_key, revision)| *revision).filter(|it| *it > 0);
+    pub async fn values(&self, keys: &[(&[u8], Revision)]) -> Result<Values, BackupError> {
+        let revisions =
+            || keys.iter().map(|(_key, revision)| *revision).filter(|it| *it > Revision::ZERO);
         let Some((first, last)) = revisions().min().zip(revisions().max()) else {
             return Ok(Values::new(keys.len()));
         };
@@ -107,7 +108,11 @@ impl History {
     }
 
     /// Returns whether `range` has had a key between the last snapshot and `revision`. This reads that whole snapshot.
-    pub async fn mentions(&self, range: &KeyRange, revision: u64) -> Result<bool, BackupError> {
+    pub async fn mentions(
+        &self,
+        range: &KeyRange,
+        revision: Revision,
+    ) -> Result<bool, BackupError> {
         let check = |found: &mut bool, key: &[u8], _revision, _now| {
             *found |= range.contains(key);
             Ok(())
@@ -118,9 +123,9 @@ impl History {
     /// Calls `each` with the keys of the newest intact snapshot up to the revision `first`, and with the changes up to `last`.
     async fn fold<T>(
         &self,
-        (first, last): (u64, u64),
+        (first, last): (Revision, Revision),
         initial: impl Fn() -> T,
-        each: impl Fn(&mut T, &[u8], u64, Option<KeyValue>) -> Result<(), BackupError>,
+        each: impl Fn(&mut T, &[u8], Revision, Option<KeyValue>) -> Result<(), BackupError>,
     ) -> Result<T, BackupError> {
         let (first, mut unusable) = (Target::Revision(first), None);
         for id in first.bases(&self.catalog) {
@@ -175,7 +180,7 @@ impl History {
 }
 
 /// Returns the index of a key, if it is wanted at `revision` or later.
-fn find(keys: &[(&[u8], u64)], key: &[u8], revision: u64) -> Option<usize> {
+fn find(keys: &[(&[u8], Revision)], key: &[u8], revision: Revision) -> Option<usize> {
     let index = keys.binary_search_by(|(it, _)| (*it).cmp(key)).ok()?;
     (revision <= keys[index].1).then_some(index)
 }

@@ -8,7 +8,7 @@
 
 use std::sync::atomic::Ordering;
 
-use kv_types::BackupMode;
+use kv_types::{BackupMode, Revision};
 use serde::{Deserialize, Serialize};
 
 use super::ages::Ages;
@@ -29,7 +29,7 @@ const PROBES_MAX: u64 = 3;
 pub(super) struct Index {
     /// The newest segment.
     pub(super) segment: u64,
-    pub(super) revision: u64,
+    pub(super) revision: Revision,
     /// There was no later change until this time. It advances while the store is idle, without a new segment.
     pub(super) until_ms: u64,
     /// The snapshots, oldest first. Older files have expired, and may be partly deleted.

@@ -7,6 +7,7 @@ use std::io::{self, Write};
 use std::iter;
 
 use bytes::Bytes;
+use kv_types::LeaseId;
 
 use super::segment::Entry;
 use crate::error::BackupError;
@@ -71,7 +72,7 @@ impl Overlay {
         };
         for entry in self.0.sorted()? {
             let Entry { now, ttl_ms, .. } = entry?;
-            if let Some(now) = now.filter(|now| now.lease > 0) {
+            if let Some(now) = now.filter(|now| now.lease != LeaseId::NONE) {
                 let known = leases.entry(now.lease).or_default();
                 *known = ttl_ms.or(*known);
             }
@@ -99,22 +100,22 @@ fn as_entry(record: Record) -> Option<Entry> {
 
 #[cfg(test)]
 mod tests {
-    use kv_types::KeyValue;
+    use kv_types::{KeyValue, Revision};
     use xxhash_rust::xxh3::xxh3_64;
 
     use super::*;
 
-    fn change(revision: u64) -> Entry {
-        let random = xxh3_64(&revision.to_le_bytes());
+    fn change(revision: Revision) -> Entry {
+        let random = xxh3_64(&revision.0.to_le_bytes());
         let key = Bytes::from(vec![b'k', random.to_le_bytes()[7]]);
         let lease = random / 4 % 3;
         let now = (!random.is_multiple_of(4)).then(|| KeyValue {
             key: key.clone(),
             value: Bytes::copy_from_slice(&random.to_le_bytes()),
-            create_revision: 1,
+            create_revision: Revision(1),
             mod_revision: revision,
             version: 1,
-            lease,
+            lease: LeaseId(lease),
         });
         Entry { key, revision, now, ttl_ms: (lease == 1).then_some(500), time_ms: None, user: None }
     }
@@ -127,7 +128,7 @@ mod tests {
             let mut model = BTreeMap::new();
             for revisions in [1..600, 600..900, 900..900] {
                 let mut overlay = Overlay(SpillMap::new("the changes", bytes_max));
-                for entry in revisions.clone().map(change) {
+                for entry in revisions.clone().map(Revision).map(change) {
                     model.insert(entry.key.clone(), entry.now.clone());
                     overlay.insert(entry).unwrap();
                 }
@@ -137,7 +138,9 @@ mod tests {
                 let mut reader = Reader::rewind(&merged).unwrap();
                 let found: Vec<_> = iter::from_fn(|| reader.next().unwrap()).collect();
                 let leases = [(1, 500), (2, UNKNOWN_TTL_MS)];
-                let leases = leases.into_iter().map(|(id, ttl_ms)| Record::Lease { id, ttl_ms });
+                let leases = leases
+                    .into_iter()
+                    .map(|(id, ttl_ms)| Record::Lease { id: LeaseId(id), ttl_ms });
                 let keys = model.values().flatten().cloned().map(Record::Key);
                 assert_eq!(found, leases.chain(keys).collect::<Vec<_>>());
                 base = merged;

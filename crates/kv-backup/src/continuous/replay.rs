@@ -6,6 +6,7 @@
 use std::pin::pin;
 
 use futures::StreamExt as _;
+use kv_client::Revision;
 use kv_client::tools::Point;
 
 use super::catalog::{Catalog, checked};
@@ -24,7 +25,7 @@ pub enum Target {
     /// The newest revision.
     Latest,
     /// A revision.
-    Revision(u64),
+    Revision(Revision),
     /// The last revision at or before a time.
     Time(u64),
 }
@@ -41,7 +42,7 @@ impl From<Option<Point>> for Target {
 
 impl Target {
     /// Returns whether something that had happened by this revision and time belongs to the state at the target.
-    const fn includes(self, revision: u64, time_ms: u64) -> bool {
+    fn includes(self, revision: Revision, time_ms: u64) -> bool {
         match self {
             Self::Latest => true,
             Self::Revision(target) => revision <= target,
@@ -90,7 +91,7 @@ pub(super) struct Replay<'a> {
     /// All changes until this time have been seen.
     until_ms: u64,
     /// The revisions up to this one precede the target, whatever their times.
-    included: u64,
+    included: Revision,
     /// The changes of users that were seen after the target, each with the segment that reports it.
     later_access: Vec<(SavedAccess, Header)>,
 }
@@ -104,10 +105,20 @@ impl<'a> Replay<'a> {
         target: Target,
     ) -> Self {
         let (time_ms, until_ms, later_access) = (base.time_ms, base.time_ms, Vec::new());
-        Self { from, catalog, target, base, head, time_ms, until_ms, included: 0, later_access }
+        Self {
+            from,
+            catalog,
+            target,
+            base,
+            head,
+            time_ms,
+            until_ms,
+            included: Revision::ZERO,
+            later_access,
+        }
     }
 
-    const fn has_reached_target(&self) -> bool {
+    fn has_reached_target(&self) -> bool {
         match self.target {
             Target::Latest => false,
             Target::Revision(revision) => self.head.revision >= revision,
@@ -254,7 +265,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Returns whether a snapshot that includes a revision is dated well before it.
-    fn was_corrected(&self, revision: u64, time_ms: u64) -> bool {
+    fn was_corrected(&self, revision: Revision, time_ms: u64) -> bool {
         let mut later = self.catalog.snapshots.keys().filter(|id| id.revision >= revision);
         later.any(|id| time_ms.saturating_sub(id.time_ms) > SKEW_MAX_MS)
     }

@@ -3,6 +3,7 @@
 //! Each restore leaves an empty file `restores/REVISION-TIME`, so that later ones are ordered even if a clock was wrong.
 
 use bytes::Bytes;
+use kv_types::Revision;
 
 use super::catalog::Catalog;
 use super::destination::Destination;
@@ -15,9 +16,9 @@ const FOLDER: &str = "restores";
 pub struct Restores {
     destination: Destination,
     /// The end of the backup.
-    pub saved: (u64, u64),
+    pub saved: (Revision, u64),
     /// The start of each earlier restore.
-    pub earlier: Vec<(u64, u64)>,
+    pub earlier: Vec<(Revision, u64)>,
 }
 
 impl Restores {
@@ -33,7 +34,7 @@ impl Restores {
     }
 
     /// Records a restore that is about to begin. A destination that is read-only must not prevent it.
-    pub async fn record(&self, revision: u64, time_ms: u64) {
+    pub async fn record(&self, revision: Revision, time_ms: u64) {
         let file = format!("{FOLDER}/{revision}-{time_ms}");
         if let Err(failure) = self.destination.create(&file, Bytes::new()).await {
             self.destination.note(&format!(

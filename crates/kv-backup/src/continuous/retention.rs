@@ -110,13 +110,15 @@ pub(super) async fn delete_before(
 
 #[cfg(test)]
 mod tests {
+    use kv_types::Revision;
+
     use super::*;
 
     #[test]
     fn keeps_the_base_of_the_oldest_retained_time() {
         let ids = [100, 200, 300].map(|time_ms| SnapshotId {
             segment: time_ms,
-            revision: 1,
+            revision: Revision(1),
             time_ms,
             checksum: None,
         });

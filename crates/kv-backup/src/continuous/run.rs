@@ -4,7 +4,7 @@ use std::{mem, time::Duration};
 
 use kv_client::{Client, ErrorKind};
 use kv_runtime::Backoff;
-use kv_types::BackupReport;
+use kv_types::{BackupReport, Revision};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
@@ -80,7 +80,7 @@ pub async fn record_once(
     destination: &Destination,
     options: &RecordOptions,
     slot: &Slot,
-) -> Result<(u64, u64), BackupError> {
+) -> Result<(Revision, u64), BackupError> {
     let kv = &kv.with_held_history();
     let attempt = async || {
         let mut recorder = Recorder::resume(kv, destination, options, slot, false).await?;

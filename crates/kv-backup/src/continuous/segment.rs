@@ -15,7 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
 use kv_formats::jsonl::{Fields, Object, item};
-use kv_types::{IncarnationId, KeyValue};
+use kv_types::{IncarnationId, KeyValue, LeaseId, Revision};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -61,8 +61,8 @@ pub(super) struct Header {
     /// The checksum of the previous segment.
     pub(super) previous: u64,
     /// The segment has all changes after this revision, up to and including `revision`.
-    pub(super) after: u64,
-    pub(super) revision: u64,
+    pub(super) after: Revision,
+    pub(super) revision: Revision,
     /// The earlier segments have all changes until this time.
     pub(super) from_ms: u64,
     /// Together with this segment, they have all changes until this time.
@@ -107,7 +107,7 @@ impl Header {
 /// the initial members, so a cluster that is recreated on the same machines gets it again.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Fingerprint {
-    pub(super) revision: u64,
+    pub(super) revision: Revision,
     pub(super) time_ms: Option<u64>,
     /// The sum of the hashes of its changes, which is independent of their order; 0 if it is withheld.
     digest: u64,
@@ -131,7 +131,7 @@ impl Fingerprint {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Entry {
     pub(super) key: Bytes,
-    pub(super) revision: u64,
+    pub(super) revision: Revision,
     /// The new state of the key, or `None` if it was deleted.
     pub(super) now: Option<KeyValue>,
     /// The TTL of its lease, unless that had already ended when the change was read.
@@ -158,7 +158,7 @@ impl Entry {
             Some(now) => item(now, false),
             None => Object::new()
                 .with_bytes("key", &self.key)
-                .with("mod_revision", self.revision)
+                .with("mod_revision", self.revision.0)
                 .with("deleted", true),
         };
         if let Some(ttl_ms) = self.ttl_ms {
@@ -183,14 +183,21 @@ impl Entry {
             Some(KeyValue {
                 key: key.clone(),
                 value: line.required("value", Fields::bytes)?,
-                create_revision: line.required("create_revision", Fields::number)?,
-                mod_revision: revision,
+                create_revision: Revision(line.required("create_revision", Fields::number)?),
+                mod_revision: Revision(revision),
                 version: line.required("version", Fields::number)?,
-                lease: line.required("lease", Fields::number)?,
+                lease: LeaseId(line.required("lease", Fields::number)?),
             })
         };
         let (ttl_ms, time_ms) = (line.number("ttl_ms")?, line.number("time_ms")?);
-        Ok(Self { key, revision, now, ttl_ms, time_ms, user: line.text("user")? })
+        Ok(Self {
+            key,
+            revision: Revision(revision),
+            now,
+            ttl_ms,
+            time_ms,
+            user: line.text("user")?,
+        })
     }
 }
 
@@ -200,12 +207,12 @@ pub(super) struct Changes {
     /// The size of the lines before compression.
     pub(super) bytes: usize,
     /// All changes up to this revision were added.
-    pub(super) revision: u64,
+    pub(super) revision: Revision,
     pub(super) fingerprint: Option<Fingerprint>,
 }
 
 impl Changes {
-    pub(super) fn after(revision: u64) -> Result<Self, BackupError> {
+    pub(super) fn after(revision: Revision) -> Result<Self, BackupError> {
         let encoder = zstd::Encoder::new(Vec::new(), COMPRESSION).map_err(encoding_failed)?;
         Ok(Self { out: BufWriter::new(encoder), bytes: 0, revision, fingerprint: None })
     }
@@ -260,7 +267,7 @@ pub(super) struct Segment {
 /// What the next segment must continue.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Link {
-    pub(super) revision: u64,
+    pub(super) revision: Revision,
     /// The checksum of the previous segment; `None` after a snapshot.
     pub(super) checksum: Option<u64>,
 }

@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures::TryStreamExt as _;
+use kv_types::Revision;
 use serde::{Deserialize, Serialize};
 
 use super::destination::Destination;
@@ -23,7 +24,7 @@ const BATCH_RECORDS: usize = 1024;
 pub(super) struct SnapshotId {
     /// The snapshot holds the state at the end of this segment.
     pub(super) segment: u64,
-    pub(super) revision: u64,
+    pub(super) revision: Revision,
     /// Everything in the snapshot had happened by this time.
     pub(super) time_ms: u64,
     /// The checksum of the file if it is encrypted, so that it can be verified without the secret key.
@@ -48,7 +49,7 @@ impl SnapshotId {
         let mut next = || numbers.next()?.parse().ok();
         let (segment, revision, time_ms) = (next()?, next()?, next()?);
         let checksum = numbers.next().and_then(|it| u64::from_str_radix(it, 16).ok());
-        let id = Self { segment, revision, time_ms, checksum };
+        let id = Self { segment, revision: Revision(revision), time_ms, checksum };
         (id.path() == file).then_some(id)
     }
 
@@ -96,7 +97,7 @@ impl SnapshotId {
     pub(super) async fn upload(
         mut self,
         source: Source,
-        hold: Arc<u64>,
+        hold: Arc<Revision>,
         to: &Destination,
     ) -> Result<(Self, u64), BackupError> {
         let copy = Arc::new(to.temporary(&self.path())?);

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, mpsc};
 
-use kv_types::{AccessBackup, KeyValue};
+use kv_types::{AccessBackup, KeyValue, LeaseId, Revision};
 use tempfile::TempDir;
 
 use super::index::Index;
@@ -45,7 +45,8 @@ struct Backup {
     directory: TempDir,
 }
 
-const BASE: SnapshotId = SnapshotId { segment: 1, revision: 1, time_ms: 100, checksum: None };
+const BASE: SnapshotId =
+    SnapshotId { segment: 1, revision: Revision(1), time_ms: 100, checksum: None };
 
 fn users(enabled: bool) -> SavedAccess {
     SavedAccess::Complete(AccessBackup { enabled, ..AccessBackup::default() }, Vec::new())
@@ -56,10 +57,10 @@ impl Backup {
         let (directory, (sender, notes)) = (TempDir::new().unwrap(), mpsc::sync_channel(16));
         let to = Destination::open(directory.path(), Arc::new(Notes(sender))).unwrap();
         let snapshot = Input::temporary(String::new()).unwrap();
-        let head = Head { revision: 1, access: users(false), ..Head::default() };
+        let head = Head { revision: Revision(1), access: users(false), ..Head::default() };
         Writer::begin(snapshot.rewound().unwrap(), &head).unwrap().finish().unwrap();
         to.upload(&BASE.path(), &snapshot).await.unwrap();
-        let tail = Header { revision: 1, since: 1, ..Header::default() };
+        let tail = Header { revision: Revision(1), since: 1, ..Header::default() };
         let mut backup = Self { to, notes, tail, checksum: 0, directory };
         backup.append(&[], (100, 100), SavedAccess::Unknown).await;
         backup
@@ -74,14 +75,14 @@ impl Backup {
     ) {
         let (after, from_ms) = (self.tail.revision, self.tail.until_ms);
         let mut changes = Changes::after(after).unwrap();
-        for (revision, time_ms) in (after + 1..).zip(times) {
+        for (revision, time_ms) in (after.0 + 1..).map(Revision).zip(times) {
             let now = Some(KeyValue {
                 key: "key".into(),
                 value: "".into(),
-                create_revision: 2,
+                create_revision: Revision(2),
                 mod_revision: revision,
                 version: 1,
-                lease: 0,
+                lease: LeaseId::NONE,
             });
             let time_ms = Some(*time_ms).filter(|it| *it > 0);
             changes
@@ -165,8 +166,9 @@ async fn a_damaged_first_line_is_not_blamed_on_the_next_segment() {
     backup.to.upload(&BASE.path(), &snapshot).await.unwrap();
     assert_eq!(BASE.download(&backup.to).await.unwrap().1.cluster_id, "flipped");
     let catalog = Catalog::read_existing(&backup.to).await.unwrap();
-    let error =
-        rebuild(&backup.to, &catalog, Target::Revision(2), Users::Earlier).await.unwrap_err();
+    let error = rebuild(&backup.to, &catalog, Target::Revision(Revision(2)), Users::Earlier)
+        .await
+        .unwrap_err();
     assert!(error.to_string().contains(&BASE.path()), "{error}");
 }
 
@@ -176,16 +178,16 @@ async fn a_misdated_write_does_not_end_a_restore() {
     backup.append(&[200, 2 * HOUR], (300, 300), SavedAccess::Unknown).await;
     backup.append(&[400, 500], (600, 600), SavedAccess::Unknown).await;
     let (head, said) = backup.restore(Target::Time(450)).await;
-    assert_eq!(head.revision, 4);
+    assert_eq!(head.revision, Revision(4));
     assert!(said.contains("a wrong clock has dated revision 3"), "{said}");
 
     // Nothing later proves that it happened by this time, although it may have.
     let (head, said) = backup.restore(Target::Time(250)).await;
-    assert_eq!(head.revision, 2);
+    assert_eq!(head.revision, Revision(2));
     assert!(said.contains("revision 3 is left out"), "{said}");
 
     let (head, said) = backup.restore(Target::Time(150)).await;
-    assert_eq!((head.revision, &*said), (1, ""));
+    assert_eq!((head.revision, &*said), (Revision(1), ""));
 }
 
 #[tokio::test]
@@ -194,7 +196,7 @@ async fn users_that_a_wrong_clock_has_dated_are_not_lost() {
     backup.append(&[], (200, 2 * HOUR), users(true)).await;
     backup.append(&[300, 400], (500, 500), SavedAccess::Unknown).await;
     let (head, said) = backup.restore(Target::Time(350)).await;
-    assert_eq!((head.revision, head.access, &*said), (2, users(true), ""));
+    assert_eq!((head.revision, head.access, &*said), (Revision(2), users(true), ""));
 }
 
 #[tokio::test]
@@ -208,9 +210,9 @@ async fn authentication_that_may_have_been_enabled_is_restored_unless_the_earlie
         Target::Time(250),
         Target::Time(450),
         Target::Time(550),
-        Target::Revision(2),
-        Target::Revision(3),
-        Target::Revision(4),
+        Target::Revision(Revision(2)),
+        Target::Revision(Revision(3)),
+        Target::Revision(Revision(4)),
     ] {
         let (head, said) = backup.restore(target).await;
         assert_eq!(head.access, users(false));
@@ -221,7 +223,7 @@ async fn authentication_that_may_have_been_enabled_is_restored_unless_the_earlie
         );
     }
     for (target, enabled) in
-        [(Target::Time(100), false), (Target::Revision(5), true), (Target::Latest, true)]
+        [(Target::Time(100), false), (Target::Revision(Revision(5)), true), (Target::Latest, true)]
     {
         let (head, said) = backup.restore(target).await;
         assert_eq!((head.access, &*said), (users(enabled), ""), "{target:?}");
@@ -233,7 +235,10 @@ async fn verify_reports_revisions_without_times() {
     let mut backup = Backup::new().await;
     backup.append(&[200, 0], (300, 300), SavedAccess::Unknown).await;
     backup.append(&[0, 400, 0], (500, 500), SavedAccess::Unknown).await;
-    assert_eq!(verify(&backup.to).await.unwrap().untimed, [(3, 4), (6, 6)]);
+    assert_eq!(
+        verify(&backup.to).await.unwrap().untimed,
+        [(Revision(3), Revision(4)), (Revision(6), Revision(6))]
+    );
 }
 
 #[tokio::test]
@@ -245,9 +250,12 @@ async fn a_restore_warns_about_changes_from_before_a_clock_was_set_back() {
     }
     backup.snapshot(900, &[BASE]).await;
     let (head, said) = backup.restore(Target::Time(800)).await;
-    assert!(head.revision == 1 && said.contains("clocks were set back"), "{head:?}: {said}");
+    assert!(
+        head.revision == Revision(1) && said.contains("clocks were set back"),
+        "{head:?}: {said}"
+    );
     let (head, said) = backup.restore(Target::Time(900)).await;
-    assert_eq!((head.revision, &*said), (3, ""));
+    assert_eq!((head.revision, &*said), (Revision(3), ""));
 }
 
 #[tokio::test]
@@ -255,7 +263,7 @@ async fn an_archive_restores_what_its_index_has_expired() {
     let mut backup = Backup::new().await;
     backup.append(&[200, 300], (400, 400), SavedAccess::Unknown).await;
     backup.snapshot(400, &[]).await;
-    assert_eq!(backup.restore(Target::Revision(2)).await.0.revision, 2);
+    assert_eq!(backup.restore(Target::Revision(Revision(2))).await.0.revision, Revision(2));
 }
 
 #[tokio::test]

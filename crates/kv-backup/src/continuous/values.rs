@@ -3,7 +3,7 @@
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 
 use bytes::Bytes;
-use kv_types::KeyValue;
+use kv_types::{KeyValue, LeaseId, Revision};
 use tempfile::SpooledTempFile;
 
 use super::segment::Entry;
@@ -41,10 +41,10 @@ impl Values {
         let item = |value| KeyValue {
             key,
             value,
-            create_revision: 0,
-            mod_revision: 0,
+            create_revision: Revision::ZERO,
+            mod_revision: Revision::ZERO,
             version: 0,
-            lease: 0,
+            lease: LeaseId::NONE,
         };
         let index = self.places.len();
         self.places.push((0, 0));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use kv_types::{BackupMode, IncarnationId};
+use kv_types::{BackupMode, IncarnationId, Revision};
 
 use super::catalog::{Catalog, Checked, checked, list_segments};
 use super::clocks::SKEW_MAX_MS;
@@ -27,9 +27,9 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 #[derive(Clone, Copy, Debug)]
 pub struct Period {
     /// The first revision.
-    pub first: u64,
+    pub first: Revision,
     /// The last revision.
-    pub last: u64,
+    pub last: Revision,
     /// The earliest time.
     pub from_ms: u64,
     /// The latest time.
@@ -58,7 +58,7 @@ pub struct Report {
     /// Each missing or damaged file, with its segment number.
     pub problems: Vec<(u64, String)>,
     /// The first and the last revision of each run of changes without times, which a restore to a time cannot tell apart.
-    pub untimed: Vec<(u64, u64)>,
+    pub untimed: Vec<(Revision, Revision)>,
     /// Whether the last change had no time.
     is_untimed: bool,
     /// The number of encrypted files of which only the checksum was verified, because no identity fits them.

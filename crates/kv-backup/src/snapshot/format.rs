@@ -30,7 +30,7 @@ use kv_formats::jsonl::{
     lines::{self, Found, LINE_BYTES_MAX, Lines},
 };
 use kv_types::{
-    IncarnationId, KeyValue,
+    IncarnationId, KeyValue, LeaseId, Revision,
     ttl::{LONG_TTL_MS_MAX, TTL_MS_MIN},
 };
 use xxhash_rust::xxh3::Xxh3;
@@ -53,7 +53,7 @@ pub struct Head {
     /// The incarnation of that cluster.
     pub incarnation: IncarnationId,
     /// The revision at which the keys were read.
-    pub revision: u64,
+    pub revision: Revision,
     /// The start time, in RFC 3339 format.
     pub created: String,
     /// The users, roles and auth state.
@@ -102,7 +102,7 @@ pub enum Record {
     /// A lease.
     Lease {
         /// Its id.
-        id: u64,
+        id: LeaseId,
         /// Its full TTL.
         ttl_ms: u64,
     },
@@ -128,7 +128,7 @@ impl<W: Write> Writer<W> {
             .with("format", FORMAT)
             .with("version", head.version())
             .with("cluster_id", head.cluster_id.as_str())
-            .with("revision", head.revision)
+            .with("revision", head.revision.0)
             .with("created", head.created.as_str());
         if head.incarnation != IncarnationId::default() {
             first = first.with("incarnation", head.incarnation.to_string());
@@ -154,7 +154,7 @@ impl<W: Write> Writer<W> {
         match record {
             Record::Lease { id, ttl_ms } => {
                 self.leases += 1;
-                self.line(&Object::new().with("lease", *id).with("ttl_ms", *ttl_ms))
+                self.line(&Object::new().with("lease", id.0).with("ttl_ms", *ttl_ms))
             }
             Record::Key(found) => {
                 self.keys += 1;
@@ -187,7 +187,7 @@ pub struct Reader {
     /// A second hash of the same lines. See [`Verified::secret`](super::Verified::secret).
     pub(super) secret: Xxh3,
     head: Head,
-    leases: BTreeSet<u64>,
+    leases: BTreeSet<LeaseId>,
     keys: u64,
     last_key: Option<bytes::Bytes>,
     totals: Option<Totals>,
@@ -327,24 +327,24 @@ impl Reader {
         let lease = line.required("lease", Fields::number)?;
         if line.has("ttl_ms") {
             let ttl_ms = line.required("ttl_ms", Fields::number)?;
-            if self.keys > 0 || !self.leases.insert(lease) {
+            if self.keys > 0 || !self.leases.insert(LeaseId(lease)) {
                 return Err(format!("lease {lease} occurs twice, or after the first key"));
             }
-            return Ok(Some(Record::Lease { id: lease, ttl_ms }));
+            return Ok(Some(Record::Lease { id: LeaseId(lease), ttl_ms }));
         }
         let mut number = |name| line.required(name, Fields::number);
         let found = KeyValue {
-            create_revision: number("create_revision")?,
-            mod_revision: number("mod_revision")?,
+            create_revision: Revision(number("create_revision")?),
+            mod_revision: Revision(number("mod_revision")?),
             version: number("version")?,
-            lease,
+            lease: LeaseId(lease),
             key: line.required("key", Fields::bytes)?,
             value: line.required("value", Fields::bytes)?,
         };
         if self.last_key.as_ref().is_some_and(|last| *last >= found.key) {
             return Err("keys are out of order".to_owned());
         }
-        if found.lease > 0 && !self.leases.contains(&found.lease) {
+        if found.lease != LeaseId::NONE && !self.leases.contains(&found.lease) {
             return Err(format!("its lease {} is not in the snapshot", found.lease));
         }
         self.last_key = Some(found.key.clone());
@@ -396,7 +396,7 @@ fn read_head(mut line: Fields) -> Result<Head, String> {
     Ok(Head {
         incarnation: incarnation.unwrap_or_default(),
         cluster_id: line.required("cluster_id", Fields::text)?,
-        revision: line.required("revision", Fields::number)?,
+        revision: Revision(line.required("revision", Fields::number)?),
         created: line.required("created", Fields::text)?,
         access: SavedAccess::read(&mut line)?,
         had_peer_certificates: line.flag("peer_certificates")?,
@@ -412,12 +412,12 @@ mod tests {
 
     use super::*;
 
-    fn key(key: &'static [u8], value: &'static [u8], lease: u64) -> Record {
+    fn key(key: &'static [u8], value: &'static [u8], lease: LeaseId) -> Record {
         Record::Key(KeyValue {
             key: Bytes::from_static(key),
             value: Bytes::from_static(value),
-            create_revision: 2,
-            mod_revision: 9,
+            create_revision: Revision(2),
+            mod_revision: Revision(9),
             version: 3,
             lease,
         })
@@ -427,7 +427,7 @@ mod tests {
         Head {
             cluster_id: "c1".to_owned(),
             incarnation: IncarnationId(0),
-            revision: 812,
+            revision: Revision(812),
             created: "2026-01-31T12:00:00Z".to_owned(),
             ..Head::default()
         }
@@ -435,10 +435,10 @@ mod tests {
 
     fn records() -> Vec<Record> {
         vec![
-            Record::Lease { id: 57, ttl_ms: 10_000 },
-            key(b"a", b"1", 57),
-            key(b"b\n\"", b"", 0),
-            key(b"c\xff", b"\0\xfe", 0),
+            Record::Lease { id: LeaseId(57), ttl_ms: 10_000 },
+            key(b"a", b"1", LeaseId(57)),
+            key(b"b\n\"", b"", LeaseId::NONE),
+            key(b"c\xff", b"\0\xfe", LeaseId::NONE),
         ]
     }
 
@@ -491,11 +491,11 @@ mod tests {
     #[test]
     fn file_that_no_cluster_accepts_is_not_valid() {
         let sized = |key_bytes, value_bytes| {
-            let Record::Key(item) = key(b"", b"", 0) else { unreachable!() };
+            let Record::Key(item) = key(b"", b"", LeaseId::NONE) else { unreachable!() };
             let (key, value) = (vec![b'k'; key_bytes].into(), vec![b'v'; value_bytes].into());
             Record::Key(KeyValue { key, value, ..item })
         };
-        let lease = |ttl_ms| Record::Lease { id: 1, ttl_ms };
+        let lease = |ttl_ms| Record::Lease { id: LeaseId(1), ttl_ms };
         for (within, beyond) in [
             (sized(1, 0), sized(0, 0)),
             (sized(KEY_BYTES_MAX, 0), sized(KEY_BYTES_MAX + 1, 0)),

@@ -13,7 +13,8 @@ use kv_client::{
     tools::{LeaseHistory as _, system_time},
 };
 use kv_types::{
-    IMPORT_MARKER, Protection, RESTORE_MARKER, health::Health, units::show_utc, unix_ms,
+    IMPORT_MARKER, LeaseId, Protection, RESTORE_MARKER, Revision, health::Health, units::show_utc,
+    unix_ms,
 };
 
 use super::{Head, Record, SavedAccess};
@@ -26,7 +27,7 @@ pub struct Source {
     /// The first line of the snapshot.
     pub head: Head,
     /// The TTL of each lease, in milliseconds.
-    leases: BTreeMap<u64, u64>,
+    leases: BTreeMap<LeaseId, u64>,
     /// The time of the revision, which tells it from the same revision of a store that was rolled back.
     written_ms: Option<u64>,
 }
@@ -82,7 +83,9 @@ impl Source {
             ready(match found {
                 Err(error) => Some(Err(BackupError::Read(error))),
                 Ok(found) if found.key == RESTORE_MARKER => Some(Err(restoring())),
-                Ok(found) if found.lease > 0 && !leases.contains_key(&found.lease) => None,
+                Ok(found) if found.lease != LeaseId::NONE && !leases.contains_key(&found.lease) => {
+                    None
+                }
                 Ok(found) => Some(Ok(Record::Key(found))),
             })
         });
@@ -99,7 +102,10 @@ impl Source {
 }
 
 /// Returns the time of a revision in milliseconds since the Unix epoch, if the cluster knows it.
-pub(crate) async fn written_at(kv: &Client, revision: u64) -> Result<Option<u64>, BackupError> {
+pub(crate) async fn written_at(
+    kv: &Client,
+    revision: Revision,
+) -> Result<Option<u64>, BackupError> {
     let stamps = kv.stamps_of([revision]).await.map_err(BackupError::Read)?;
     Ok(stamps.first().and_then(|stamp| stamp.time).map(unix_ms))
 }

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use kv_types::LeaseId;
 
 use super::duration;
 use super::prefix::{Prefix, not_empty};
@@ -41,25 +42,25 @@ pub(crate) enum Lease {
         ttl: Duration,
         /// Id of the lease, instead of one that the store chooses.
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
-        id: Option<u64>,
+        id: Option<LeaseId>,
     },
     /// Renew leases; exit code 1 if one has expired.
     Keepalive {
         /// Lease ids.
         #[arg(required = true)]
-        ids: Vec<u64>,
+        ids: Vec<LeaseId>,
     },
     /// Attach an existing key to a lease, without changing its value; exit code 1 if there is no such key.
     Attach {
         /// Lease id; 0 detaches the key, so that it never expires.
-        id: u64,
+        id: LeaseId,
         /// Key.
         key: OsString,
     },
     /// Revoke a lease, delete its keys, and print how many there were.
     Revoke {
         /// Lease id.
-        id: u64,
+        id: LeaseId,
     },
     /// List all leases.
     List,

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use kv_types::{LeaseId, Revision};
 
 use super::{At, FromBackup, Liberties, Prefix, duration};
 use crate::time::{When, point};
@@ -32,7 +33,7 @@ pub(crate) struct Put {
     pub(crate) if_absent: bool,
     /// Write only if the key was last changed at revision R; otherwise exit code 1.
     #[arg(long, value_name = "R", group = "condition")]
-    pub(crate) if_revision: Option<u64>,
+    pub(crate) if_revision: Option<Revision>,
     /// Write only if the current value is V; otherwise exit code 1.
     #[arg(long, value_name = "V", group = "condition", allow_hyphen_values = true)]
     pub(crate) if_value: Option<OsString>,
@@ -41,7 +42,7 @@ pub(crate) struct Put {
     pub(crate) ttl: Option<Duration>,
     /// Attach the key to a lease: it is deleted when the lease expires.
     #[arg(long, value_name = "ID")]
-    pub(crate) lease: Option<u64>,
+    pub(crate) lease: Option<LeaseId>,
     /// Keep the lease that the key is attached to, if any.
     #[arg(long, conflicts_with_all = ["ttl", "lease"])]
     pub(crate) keep_lease: bool,

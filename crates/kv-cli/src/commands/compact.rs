@@ -1,6 +1,6 @@
 //! `compact`: discards history.
 
-use kv_client::{Client, Conditional, Error, ErrorKind};
+use kv_client::{Client, Conditional, Error, ErrorKind, Revision};
 use kv_formats::jsonl::Object;
 
 use super::{client, revision_at};
@@ -25,7 +25,7 @@ pub(crate) async fn compact(global: &Global, point: Option<When>) -> Result<(), 
     };
     let oldest = waiting("compacting", kv.compact(revision)).await.map_err(Failure::Write)?;
     output.line(&match output.format() {
-        Format::Json => Object::new().with("oldest", oldest).to_line(),
+        Format::Json => Object::new().with("oldest", oldest.0).to_line(),
         Format::Plain | Format::Raw | Format::Table => oldest.to_string(),
     })?;
     output.flush()
@@ -34,7 +34,7 @@ pub(crate) async fn compact(global: &Global, point: Option<When>) -> Result<(), 
 /// Returns a revision at which a compaction leaves no earlier value.
 ///
 /// The values that the oldest revision has replaced are kept for watches, so it must be a new one that replaces nothing of value.
-async fn end_of_history(kv: &Client) -> Result<u64, Error> {
+async fn end_of_history(kv: &Client) -> Result<Revision, Error> {
     match write_marker(kv).await {
         Err(error) if matches!(error.kind(), ErrorKind::NoSpace | ErrorKind::Denied) => {}
         written => return written,
@@ -47,7 +47,7 @@ async fn end_of_history(kv: &Client) -> Result<u64, Error> {
 }
 
 /// Creates and deletes an empty key, and returns the revision of the delete.
-async fn write_marker(kv: &Client) -> Result<u64, Error> {
+async fn write_marker(kv: &Client) -> Result<Revision, Error> {
     let mut key = format!("__compact/{}", kv.revision().await?);
     while let Conditional::Refused { .. } = kv.put(key.clone(), "").if_absent().await? {
         key.push('_');

@@ -9,7 +9,7 @@ use kv_client::{
     tools::{bytes_text, read_together, value_too_large},
 };
 use kv_formats::jsonl::Object;
-use kv_types::{KeyValue, units::counted};
+use kv_types::{KeyValue, Revision, units::counted};
 
 use super::{
     builder, bytes, client, connect, consistency,
@@ -122,7 +122,7 @@ fn print_written(
     let view = View::of_results(global, output.format());
     match output.format() {
         Format::Json => {
-            let object = Object::new().with("revision", written.revision);
+            let object = Object::new().with("revision", written.revision.0);
             let object = if previous {
                 object.with_object("previous", written.previous.as_ref().map(|it| view.item(it)))
             } else {
@@ -193,7 +193,8 @@ pub(crate) async fn get(global: &Global, get: &Get) -> Result<(), Failure> {
                 None => backup.newest().await?,
             };
             let keys: Vec<Bytes> = keys.collect();
-            let mut sorted: Vec<_> = keys.iter().map(|key| (&**key, revision.max(1))).collect();
+            let mut sorted: Vec<_> =
+                keys.iter().map(|key| (&**key, revision.max(Revision::FIRST))).collect();
             sorted.sort_unstable();
             sorted.dedup();
             let mut values = backup.values(&sorted).await?;
@@ -220,7 +221,7 @@ pub(crate) async fn get(global: &Global, get: &Get) -> Result<(), Failure> {
         Format::Raw if view.masks(&found.value) => output.line(&view.show(&found.value).text())?,
         Format::Raw => output.bytes(&found.value)?,
         Format::Json => {
-            output.line(&view.item(&found).with("revision", revision).to_line())?;
+            output.line(&view.item(&found).with("revision", revision.0).to_line())?;
         }
         Format::Table => output.table(&range::HEADER, vec![range::row(view, &found)])?,
     }
@@ -232,7 +233,7 @@ async fn read_keys(
     kv: &Client,
     keys: impl Iterator<Item = Bytes>,
     get: &Get,
-) -> Result<(Vec<Option<KeyValue>>, u64), Error> {
+) -> Result<(Vec<Option<KeyValue>>, Revision), Error> {
     let revision = revision_at(kv, get.at.point).await?;
     let mut reads = keys.map(|key| kv.get(key).consistency(consistency(&get.stale)));
     let Some(first) = reads.next() else { return Ok(Default::default()) };
@@ -347,7 +348,7 @@ fn print_deleted(output: &mut Output, deleted: &Deleted) -> Result<(), Failure> 
     match output.format() {
         Format::Json => {
             let object =
-                Object::new().with("revision", deleted.revision).with("deleted", deleted.count);
+                Object::new().with("revision", deleted.revision.0).with("deleted", deleted.count);
             output.line(&object.to_line())?;
         }
         Format::Plain | Format::Raw => output.line(&deleted.count.to_string())?,

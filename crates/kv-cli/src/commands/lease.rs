@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kv_formats::jsonl::Object;
-use kv_types::{LeaseStatus, units::show_duration};
+use kv_types::{LeaseId, LeaseStatus, units::show_duration};
 
 use super::client;
 use super::keys::print_conditional;
@@ -47,7 +47,7 @@ pub(crate) async fn lease(global: &Global, args: Lease) -> Result<(), Failure> {
             let deleted = kv.revoke_lease(id).await.map_err(Failure::Write)?;
             output.line(&match output.format() {
                 Format::Json => Object::new()
-                    .with("revision", deleted.revision)
+                    .with("revision", deleted.revision.0)
                     .with("deleted", deleted.count)
                     .to_line(),
                 Format::Plain | Format::Raw | Format::Table => deleted.count.to_string(),
@@ -79,7 +79,7 @@ pub(crate) async fn lease(global: &Global, args: Lease) -> Result<(), Failure> {
     output.flush()
 }
 
-fn described(lease: u64, ttl: Duration) -> Object {
+fn described(lease: LeaseId, ttl: Duration) -> Object {
     let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-    Object::new().with("lease", lease).with("ttl_ms", ttl_ms)
+    Object::new().with("lease", lease.0).with("ttl_ms", ttl_ms)
 }

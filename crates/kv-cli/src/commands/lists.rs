@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use kv_client::{Client, Error, prefix};
-use kv_types::{KeyRange, KeyValue};
+use kv_types::{KeyRange, KeyValue, LeaseId};
 use parking_lot::Mutex;
 use serde::de::IgnoredAny;
 use tokio::runtime::Handle;
@@ -70,7 +70,7 @@ impl ListsUnder {
         let (mut names, mut stored) = (Names::default(), self.kv.range(prefix(scope)).stream());
         let mut split = SplitLists::default();
         while let Some(found) = stored.try_next().await? {
-            if found.lease == 0
+            if found.lease == LeaseId::NONE
                 && (found.value == "{}"
                     || serde_json::from_slice::<Vec<IgnoredAny>>(&found.value).is_ok())
             {
@@ -146,7 +146,7 @@ impl SplitLists {
     /// Adds the next key in key order, in which the index 0 comes first, and the keys of an item are adjacent.
     fn add(&mut self, found: &KeyValue) {
         // A key with a lease, such as `workers/0`, is not from a file.
-        for (name, index) in indexes(&found.key).filter(|_| found.lease == 0) {
+        for (name, index) in indexes(&found.key).filter(|_| found.lease == LeaseId::NONE) {
             if let Some(seen) = self.0.get_mut(name) {
                 seen.count += u64::from(index != seen.last);
                 (seen.max, seen.last) = (seen.max.max(index), index);
@@ -176,7 +176,9 @@ pub(super) async fn parts_of(kv: &Client, name: &Bytes) -> Result<Vec<Bytes>, Er
     let (mut found, mut lists): (Vec<_>, _) = (below.try_collect().await?, SplitLists::default());
     found.iter().for_each(|it| lists.add(it));
     found.extend(kv.get(name).await?);
-    found.retain(|it| it.lease == 0 && lists.enclosing(&it.key).any(|list| list == name));
+    found.retain(|it| {
+        it.lease == LeaseId::NONE && lists.enclosing(&it.key).any(|list| list == name)
+    });
     Ok(found.into_iter().map(|it| it.key).collect())
 }
 
@@ -195,6 +197,8 @@ fn indexes(key: &[u8]) -> impl Iterator<Item = (&[u8], u64)> {
 
 #[cfg(test)]
 mod tests {
+    use kv_types::{LeaseId, Revision};
+
     use super::*;
 
     #[test]
@@ -213,10 +217,10 @@ mod tests {
                 lists.add(&KeyValue {
                     key,
                     value,
-                    create_revision: 2,
-                    mod_revision: 2,
+                    create_revision: Revision(2),
+                    mod_revision: Revision(2),
                     version: 1,
-                    lease: 0,
+                    lease: LeaseId::NONE,
                 });
             }
             assert_eq!(lists.names().any(|name| name == b"a"), is_list, "{levels}");

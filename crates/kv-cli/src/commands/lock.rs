@@ -53,7 +53,7 @@ pub(crate) async fn lock(global: &Global, args: Lock) -> Result<(), Failure> {
     let guard = acquire(global, &args, &name, &mut stop).await?;
     let Some(((program, arguments), watchdog)) = args.command.split_first().zip(watchdog) else {
         output.line(&match output.format() {
-            Format::Json => Object::new().with("fence", guard.fence()).to_line(),
+            Format::Json => Object::new().with("fence", guard.fence().0).to_line(),
             Format::Plain | Format::Raw | Format::Table => guard.fence().to_string(),
         })?;
         output.flush()?;

@@ -10,7 +10,7 @@ use kv_client::{
 };
 use kv_formats::jsonl::Object;
 use kv_types::{
-    KeyValue,
+    KeyValue, LeaseId,
     units::{Warning, show_duration},
 };
 
@@ -45,7 +45,7 @@ async fn list(global: &Global, kv: &Client) -> Result<(), Failure> {
         queues.entry(name).or_default().extend(line.iter().map(|entry| (kind, entry)));
     }
     let leases = kv.leases().await.map_err(Failure::Read)?;
-    let left: BTreeMap<u64, u64> = leases.iter().map(|it| (it.lease, it.left_ms)).collect();
+    let left: BTreeMap<LeaseId, u64> = leases.iter().map(|it| (it.lease, it.left_ms)).collect();
     let mut rows = Vec::new();
     for (name, mut line) in queues {
         line.sort_by_key(|(_, entry)| entry.create_revision);
@@ -63,8 +63,8 @@ async fn list(global: &Global, kv: &Client) -> Result<(), Failure> {
                     &Object::new()
                         .with_bytes("lock", name)
                         .with("state", state)
-                        .with("fence", entry.create_revision)
-                        .with("lease", entry.lease)
+                        .with("fence", entry.create_revision.0)
+                        .with("lease", entry.lease.0)
                         .with("left_ms", left_ms)
                         .with_bytes("value", &entry.value)
                         .with("kind", kind)
@@ -140,7 +140,7 @@ async fn break_lock(
     }
     // Revoke the lease, so that even a holder that does not watch its key notices.
     let revoked = match holder.lease {
-        0 => None,
+        LeaseId::NONE => None,
         lease => match kv.revoke_lease(lease).await {
             Ok(deleted) => Some(deleted.revision),
             Err(error) if error.kind() == ErrorKind::LeaseNotFound => None,
@@ -152,7 +152,7 @@ async fn break_lock(
         None => kv.delete(&holder.key).await.map_err(Failure::Write)?.revision,
     };
     output.line(&match output.format() {
-        Format::Json => Object::new().with("revision", revision).to_line(),
+        Format::Json => Object::new().with("revision", revision.0).to_line(),
         Format::Plain | Format::Raw => revision.to_string(),
         Format::Table => format!("lock {shown} was broken at revision {revision}"),
     })?;

@@ -180,7 +180,7 @@ fn list(
                     .fold(object, |object, name| object.with("name", name.as_str()))
             });
             let document = Object::new()
-                .with("revision", found.revision)
+                .with("revision", found.revision.0)
                 .with_list("members", members.collect());
             output.line(&document.to_line())?;
         }

@@ -55,7 +55,7 @@ use kv_client::{
     tools::{Point, TlsFiles},
 };
 use kv_net::Connector;
-use kv_types::{KeyRange, NodeReply, Survey};
+use kv_types::{KeyRange, NodeReply, Revision, Survey};
 
 use self::history::suggest_backup;
 use crate::endpoints;
@@ -238,7 +238,7 @@ fn bytes(argument: OsString) -> Bytes {
     Bytes::from(argument.into_vec())
 }
 
-async fn revision_of(kv: &Client, when: When) -> Result<u64, Error> {
+async fn revision_of(kv: &Client, when: When) -> Result<Revision, Error> {
     match when.in_cluster(kv).await {
         Point::Revision(revision) => Ok(revision),
         Point::Time(time) => kv.revision_at(time).await,
@@ -246,7 +246,7 @@ async fn revision_of(kv: &Client, when: When) -> Result<u64, Error> {
 }
 
 /// Returns the revision that an option selects, if it was given.
-async fn revision_at(kv: &Client, when: Option<When>) -> Result<Option<u64>, Error> {
+async fn revision_at(kv: &Client, when: Option<When>) -> Result<Option<Revision>, Error> {
     OptionFuture::from(when.map(|when| revision_of(kv, when))).await.transpose()
 }
 

@@ -271,7 +271,7 @@ fn print_details(output: &mut Output, status: &ClusterStatus) -> Result<(), Fail
     output.line("")?;
     let log = |(report, node): (&NodeReport, &NodeStatus)| {
         let numbers =
-            [node.term, node.last_index, node.commit_index, node.applied_index, node.revision];
+            [node.term, node.last_index, node.commit_index, node.applied_index, node.revision.0];
         let mut row = vec![id(report)];
         row.extend(numbers.map(|number| number.to_string()));
         row.push(storage(node.storage).to_owned());

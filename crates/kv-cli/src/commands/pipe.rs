@@ -197,7 +197,7 @@ async fn perform(
     Ok(match operation {
         Operation::Put { key, value } => {
             let written = kv.put(key, value).timeout(timeout).await?;
-            response.with("result", "ok").with("revision", written.revision)
+            response.with("result", "ok").with("revision", written.revision.0)
         }
         Operation::Get { key, revision } => {
             let get = kv.get(key).consistency(consistency).timeout(timeout);
@@ -210,11 +210,11 @@ async fn perform(
                 Some(found) => response.with_bytes("result", &found.value),
                 None => response.with("result", Value::Null),
             };
-            response.with("revision", read.revision)
+            response.with("revision", read.revision.0)
         }
         Operation::Delete { key } => {
             let deleted = kv.delete(key).timeout(timeout).await?;
-            response.with("result", deleted.count > 0).with("revision", deleted.revision)
+            response.with("result", deleted.count > 0).with("revision", deleted.revision.0)
         }
         Operation::Cas { key, value, expect } => {
             let put = kv.put(key, value).timeout(timeout);
@@ -224,10 +224,10 @@ async fn perform(
             };
             match put.await? {
                 Conditional::Applied(written) => {
-                    response.with("result", true).with("revision", written.revision)
+                    response.with("result", true).with("revision", written.revision.0)
                 }
                 Conditional::Refused { revision, .. } => {
-                    response.with("result", false).with("revision", revision)
+                    response.with("result", false).with("revision", revision.0)
                 }
             }
         }
@@ -246,7 +246,7 @@ async fn perform(
             let response = response
                 .with_list("result", items)
                 .with("more", page.next.is_some())
-                .with("revision", page.revision);
+                .with("revision", page.revision.0);
             match page.next {
                 Some(next) => response.with_object("next", Some(continuation(&next))),
                 None => response,

@@ -16,7 +16,7 @@ pub(super) const HEADER: [&str; 4] = ["key", "value", "revision", "version"];
 
 /// Returns the table row for a key.
 pub(super) fn row(view: View, found: &KeyValue) -> Vec<String> {
-    let numbers = [found.mod_revision, found.version].map(|number| number.to_string());
+    let numbers = [found.mod_revision.0, found.version].map(|number| number.to_string());
     [key_cell(&found.key), view.show(&found.value).cell()].into_iter().chain(numbers).collect()
 }
 
@@ -42,7 +42,7 @@ pub(crate) async fn range(global: &Global, args: Range) -> Result<(), Failure> {
         output.line(&match output.format() {
             Format::Json => Object::new()
                 .with("count", counted.count)
-                .with("revision", counted.revision)
+                .with("revision", counted.revision.0)
                 .to_line(),
             Format::Table => format!("{} keys at revision {}", counted.count, counted.revision),
             Format::Plain | Format::Raw => counted.count.to_string(),

@@ -21,7 +21,7 @@ pub(super) struct Lag {
 pub(super) async fn lags(kv: &Client, status: &ClusterStatus) -> Lags {
     let lag = async |report: &NodeReport| {
         let node = report.status.as_ref().ok().filter(|node| !node.voter)?;
-        let revisions = status.leader.map(|_| status.revision.saturating_sub(node.revision));
+        let revisions = status.leader.map(|_| status.revision.since(node.revision));
         let millis = if report.is_redacted() { None } else { data_age_ms(kv, node.id).await };
         Some((node.id, Lag { revisions, millis }))
     };

@@ -9,7 +9,7 @@ use kv_client::{
     transaction::{self as txn, Operation},
 };
 use kv_formats::kubernetes::{UnknownFormat, Writer, foreign_directory, is_object};
-use kv_types::{Compare, KeyRange, KeyValue, RESTORE_MARKER, units::counted};
+use kv_types::{Compare, KeyRange, KeyValue, LeaseId, RESTORE_MARKER, Revision, units::counted};
 
 use crate::failure::{Failure, failed};
 use crate::output::{escape, narrate};
@@ -20,10 +20,10 @@ use crate::progress::Progress;
 pub(crate) struct Step {
     pub(crate) key: Bytes,
     /// The key's `mod_revision`, or 0 if it does not exist.
-    pub(crate) current: u64,
+    pub(crate) current: Revision,
     /// `None` deletes the key.
     pub(crate) value: Option<Bytes>,
-    pub(crate) lease: u64,
+    pub(crate) lease: LeaseId,
 }
 
 impl Step {
@@ -40,7 +40,7 @@ impl Step {
     }
 
     /// Writes the key in a revision of its own. Returns a revision at which it is as wanted, unless it has changed in another way.
-    pub(crate) async fn commit(&self, kv: &Client) -> Result<Option<u64>, Error> {
+    pub(crate) async fn commit(&self, kv: &Client) -> Result<Option<Revision>, Error> {
         let attempt = |first: Option<Compare>| {
             kv.txn().when(first).when([self.guard()]).then([self.operation()]).commit()
         };
@@ -85,7 +85,7 @@ pub(crate) struct Objects {
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Written {
     /// The last revision.
-    pub(crate) revision: u64,
+    pub(crate) revision: Revision,
     pub(crate) count: u64,
     /// The number of objects that were skipped, because they have changed in the meantime.
     pub(crate) conflicts: u64,
@@ -106,15 +106,16 @@ impl Objects {
         &mut self,
         step: &Step,
         replaced: Option<&[u8]>,
-        created: u64,
+        created: Revision,
     ) -> Result<bool, Failure> {
         // A copy, since a key may share its buffer with many values.
         let bare = Step { key: Bytes::copy_from_slice(&step.key), value: None, ..*step };
         let item = (bare, self.writer.len());
         let is_taken = match (&step.value, replaced) {
-            (Some(value), _) => {
-                self.writer.put(&step.key, value, created, step.current > 0, item)?.is_none()
-            }
+            (Some(value), _) => self
+                .writer
+                .put(&step.key, value, created.0, step.current > Revision::ZERO, item)?
+                .is_none(),
             (None, Some(old)) if is_object(&step.key, old) => {
                 self.writer.delete(item);
                 true
@@ -172,8 +173,13 @@ impl Objects {
         while !rest.is_empty() {
             let Some(page) = unless_denied(kv.range(rest.clone()).await.map(Some))? else { break };
             for KeyValue { key, value, mod_revision, .. } in &page.items {
-                let step = Step { key: key.clone(), current: *mod_revision, value: None, lease: 0 };
-                objects.take(&step, Some(value), 0)?;
+                let step = Step {
+                    key: key.clone(),
+                    current: *mod_revision,
+                    value: None,
+                    lease: LeaseId::NONE,
+                };
+                objects.take(&step, Some(value), Revision::ZERO)?;
             }
             let Some(last) = page.items.last().filter(|_| page.next.is_some()) else { break };
             let foreign = foreign_directory(page.items.iter().map(|it| (&*it.key, &*it.value)));

@@ -6,7 +6,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use kv_client::{
-    Credentials, Effect, Error, ErrorKind,
+    Credentials, Effect, Error, ErrorKind, Revision,
     tools::{Transport, secret_withheld},
 };
 use kv_net::{Connector, first_success};
@@ -43,7 +43,7 @@ const HEADER: [&str; 9] = [
 struct ClusterView {
     leader: Option<u64>,
     problem: Option<String>,
-    revision: u64,
+    revision: Revision,
     nodes: Vec<Node>,
 }
 

@@ -15,7 +15,7 @@ use kv_formats::{
     jsonl::{Fields, Object, lines::strip_bom},
     kubernetes::is_object,
 };
-use kv_types::{Compare, KeyRange, TransactionOperation};
+use kv_types::{Compare, KeyRange, LeaseId, Revision, TransactionOperation};
 use serde_json::Value;
 
 use super::{
@@ -124,10 +124,10 @@ fn read(file: Option<PathBuf>) -> Result<Vec<u8>, Failure> {
 fn committed(view: View, done: &Committed) -> Object {
     let results = done.results.iter().map(|result| match result {
         OperationResult::Written(written) => Object::new()
-            .with("revision", written.revision)
+            .with("revision", written.revision.0)
             .with_object("previous", written.previous.as_ref().map(|it| view.item(it))),
         OperationResult::Deleted(deleted) => {
-            Object::new().with("revision", deleted.revision).with("deleted", deleted.count)
+            Object::new().with("revision", deleted.revision.0).with("deleted", deleted.count)
         }
         OperationResult::Found(found) => {
             Object::new().with_object("found", found.as_ref().map(|it| view.item(it)))
@@ -145,7 +145,7 @@ fn committed(view: View, done: &Committed) -> Object {
     });
     Object::new()
         .with("succeeded", done.succeeded)
-        .with("revision", done.revision)
+        .with("revision", done.revision.0)
         .with_list("results", results.collect())
 }
 
@@ -268,7 +268,7 @@ fn comparison_line(line: &str) -> Result<Compare, String> {
         ("absent", rest) => expect_end(rest).map(|()| subject.absent()),
         ("exists", rest) => expect_end(rest).map(|()| subject.exists()),
         ("=", value) => Ok(subject.value(value)),
-        ("revision", revision) => Ok(subject.revision(number(revision)?)),
+        ("revision", revision) => Ok(subject.revision(Revision(number(revision)?))),
         ("version", version) => Ok(subject.version_is(kv_types::Relation::Equal, number(version)?)),
         _ => {
             Err("expected `if KEY absent`, `exists`, `= VALUE`, `revision N` or `version N`".into())
@@ -357,13 +357,13 @@ fn json_comparison(mut fields: Fields) -> Result<Compare, String> {
     let compare = if let Some(value) = fields.bytes("value")? {
         subject.value(value)
     } else if let Some(revision) = fields.number("mod_revision")? {
-        subject.revision(revision)
+        subject.revision(Revision(revision))
     } else if let Some(revision) = fields.number("create_revision")? {
-        subject.created_is(kv_types::Relation::Equal, revision)
+        subject.created_is(kv_types::Relation::Equal, Revision(revision))
     } else if let Some(version) = fields.number("version")? {
         subject.version_is(kv_types::Relation::Equal, version)
     } else if let Some(lease) = fields.number("lease")? {
-        subject.lease(lease)
+        subject.lease(LeaseId(lease))
     } else if is_named(&mut fields, "absent", "exists")? {
         subject.absent()
     } else if is_named(&mut fields, "exists", "absent")? {
@@ -396,7 +396,7 @@ fn json_operation(mut fields: Fields) -> Result<Operation, String> {
             let key = fields.required("key", Fields::bytes)?;
             let value = fields.required("value", Fields::bytes)?;
             let lease = fields.number("lease")?.unwrap_or(0);
-            let operation = put(key, value).lease_id(lease);
+            let operation = put(key, value).lease_id(LeaseId(lease));
             if fields.flag("prev")? { operation.previous() } else { operation }
         }
         "get" => get(fields.required("key", Fields::bytes)?),

@@ -8,7 +8,7 @@ use std::process::Stdio;
 use futures::{StreamExt as _, future::OptionFuture};
 use kv_client::{WatchEvent, only, tools::Point};
 use kv_formats::jsonl::Object;
-use kv_types::{Change, KeyValue};
+use kv_types::{Change, KeyValue, Revision};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
@@ -90,10 +90,10 @@ pub(super) fn as_change(found: KeyValue) -> Change {
     Change { revision, key, now: Some(found), previous: None }
 }
 
-fn progress(output: &mut Output, revision: u64, is_first: bool) -> Result<(), Failure> {
+fn progress(output: &mut Output, revision: Revision, is_first: bool) -> Result<(), Failure> {
     if output.format() == Format::Json {
         return output
-            .line(&Object::new().with("type", "progress").with("revision", revision).to_line());
+            .line(&Object::new().with("type", "progress").with("revision", revision.0).to_line());
     }
     if is_first {
         narrate(&format!("watching for changes after revision {revision}"));
@@ -136,9 +136,9 @@ pub(super) fn change_object(view: View, change: &Change, previous: bool) -> Obje
     let object = Object::new().with("type", kind_of(change));
     let object = match &change.now {
         Some(now) => object.and(view.item(now)),
-        None => object.with_bytes("key", &change.key).with("mod_revision", change.revision),
+        None => object.with_bytes("key", &change.key).with("mod_revision", change.revision.0),
     };
-    let object = object.with("revision", change.revision);
+    let object = object.with("revision", change.revision.0);
     if !previous {
         return object;
     }

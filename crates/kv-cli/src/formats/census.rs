@@ -6,6 +6,7 @@ use std::io;
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use bytes::Bytes;
 use kv_backup::{BackupError, Spill, SpillMap};
+use kv_types::Revision;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::sink::{Entry, Item, Place, Stop};
@@ -33,7 +34,11 @@ pub(super) fn refuse_repeats(
         if let Item::Entry(place, Entry { key, revision, .. })
         | Item::Deletion(place, Entry { key, revision, .. }) = &item
         {
-            census.add(*place, key, revision.filter(|_| !options.is_strict).unwrap_or(0))?;
+            census.add(
+                *place,
+                key,
+                revision.filter(|_| !options.is_strict).unwrap_or(Revision::ZERO),
+            )?;
         }
         emit(item)
     })?;
@@ -53,13 +58,13 @@ struct Census {
 struct Definition {
     line: u64,
     /// The revision of the change, or 0.
-    revision: u64,
+    revision: Revision,
 }
 
 impl Definition {
     /// Fails unless `key` may be defined again at `place`.
-    fn check_next(self, place: Place, key: &[u8], revision: u64) -> Result<(), Stop> {
-        if (1..revision).contains(&self.revision) {
+    fn check_next(self, place: Place, key: &[u8], revision: Revision) -> Result<(), Stop> {
+        if (Revision::FIRST..revision).contains(&self.revision) {
             return Ok(());
         }
         let reason = format!("\"{}\" is already defined on line {}", cell(key), self.line);
@@ -73,7 +78,7 @@ struct Occurrence {
     /// The position among the entries, of which one line can hold many.
     index: u64,
     place: Place,
-    revision: u64,
+    revision: Revision,
 }
 
 impl Census {
@@ -82,7 +87,7 @@ impl Census {
         Self { first: BTreeMap::new(), first_max, rest, count: 0 }
     }
 
-    fn add(&mut self, place: Place, key: &Bytes, revision: u64) -> Result<(), Stop> {
+    fn add(&mut self, place: Place, key: &Bytes, revision: Revision) -> Result<(), Stop> {
         let (definition, is_full) =
             (Definition { line: place.line, revision }, self.first.len() == self.first_max);
         match self.first.entry(xxh3_128(key)) {
@@ -156,9 +161,9 @@ mod tests {
                 census.add(Place::line(key), &key.to_string().into(), revision).is_ok()
                     && census.finish().is_ok()
             };
-            assert!((1..100).all(|key| add(key, 2)));
-            assert!(add(repeated, 3), "a later change");
-            assert!(!add(repeated, 3));
+            assert!((1..100).all(|key| add(key, Revision(2))));
+            assert!(add(repeated, Revision(3)), "a later change");
+            assert!(!add(repeated, Revision(3)));
         }
     }
 }

@@ -15,6 +15,7 @@ use kv_formats::jsonl::{
     Fields,
     lines::{Found, LINE_BYTES_MAX, read_line, strip_bom},
 };
+use kv_types::{LeaseId, Revision};
 use serde_json::Value;
 
 use super::scanner::Scanner;
@@ -172,7 +173,7 @@ fn deletion(fields: &mut Fields) -> Option<Result<Entry, Invalid>> {
         Ok(Entry {
             key,
             value: Bytes::new(),
-            lease: lease.unwrap_or(0),
+            lease: LeaseId(lease.unwrap_or(0)),
             revision: revision(fields),
             lost: lost(fields)?,
         })
@@ -203,19 +204,21 @@ fn own(fields: &mut Fields, text: &[u8], json_values: bool) -> Result<Entry, Inv
     Ok(Entry { key, value, lease: lease(fields), revision: revision(fields), lost: lost(fields)? })
 }
 
-fn revision(fields: &Fields) -> Option<u64> {
-    fields.get("mod_revision")?.as_u64()
+fn revision(fields: &Fields) -> Option<Revision> {
+    fields.get("mod_revision")?.as_u64().map(Revision)
 }
 
 fn lost(fields: &mut Fields) -> Result<Option<Lost>, String> {
     let created = fields.get("create_revision").and_then(Value::as_u64);
-    Ok(fields.number(LOST_AFTER)?.map(|after| Lost { after, created }))
+    Ok(fields
+        .number(LOST_AFTER)?
+        .map(|after| Lost { after: Revision(after), created: created.map(Revision) }))
 }
 
 /// Takes the id of a lease, which is a string where JSON would round it.
-fn lease(fields: &mut Fields) -> u64 {
+fn lease(fields: &mut Fields) -> LeaseId {
     match fields.value("lease") {
-        None | Some(Value::Null) => 0,
+        None | Some(Value::Null) => LeaseId::NONE,
         Some(Value::String(id)) => lease_id(&id),
         Some(id) => lease_id(&id.to_string()),
     }
@@ -247,7 +250,7 @@ fn consul(fields: &mut Fields) -> Result<Entry, Invalid> {
     Ok(Entry {
         key,
         value,
-        lease: if has_session { UNKNOWN_LEASE } else { 0 },
+        lease: if has_session { UNKNOWN_LEASE } else { LeaseId::NONE },
         revision: None,
         lost: None,
     })

@@ -5,6 +5,7 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use kv_types::units::Warning;
+use kv_types::{LeaseId, Revision};
 use serde::{Deserialize, Serialize};
 
 use crate::args::Reading;
@@ -37,14 +38,15 @@ impl fmt::Display for Place {
 }
 
 /// The id of a lease that a file does not give as a number, such as a session in Consul.
-pub(super) const UNKNOWN_LEASE: u64 = u64::MAX;
+pub(super) const UNKNOWN_LEASE: LeaseId = LeaseId(u64::MAX);
 
 /// Parses the id of a lease, which is signed in etcd.
-pub(super) fn lease_id(text: &str) -> u64 {
+pub(super) fn lease_id(text: &str) -> LeaseId {
     if text.is_empty() {
-        return 0;
+        return LeaseId::NONE;
     }
-    text.parse().or_else(|_negative| text.parse().map(i64::cast_unsigned)).unwrap_or(UNKNOWN_LEASE)
+    let id = text.parse().or_else(|_negative| text.parse().map(i64::cast_unsigned));
+    id.map_or(UNKNOWN_LEASE, LeaseId)
 }
 
 /// A key and its value.
@@ -53,9 +55,9 @@ pub(crate) struct Entry {
     pub(crate) key: Bytes,
     pub(crate) value: Bytes,
     /// The lease that the key had, or 0.
-    pub(crate) lease: u64,
+    pub(crate) lease: LeaseId,
     /// The revision of the change, if the file may be a stream of changes.
-    pub(crate) revision: Option<u64>,
+    pub(crate) revision: Option<Revision>,
     pub(crate) lost: Option<Lost>,
 }
 
@@ -63,9 +65,9 @@ pub(crate) struct Entry {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Lost {
     /// The last revision that the takeover has kept.
-    pub(crate) after: u64,
+    pub(crate) after: Revision,
     /// The revision at which the key was created, if the file has it.
-    pub(crate) created: Option<u64>,
+    pub(crate) created: Option<Revision>,
 }
 
 /// Why an entry is invalid.

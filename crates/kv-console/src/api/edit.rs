@@ -9,7 +9,7 @@ use kv_net::IncomingBody;
 use kv_service::BodyMemory;
 use kv_service::{MemoryBudget, Operation};
 use kv_state::access::{Keys, Need};
-use kv_types::{Condition, Fault, Growing, Update, WriteOperation};
+use kv_types::{Condition, Fault, Growing, Revision, Update, WriteOperation};
 use serde_json::json;
 
 use super::{folder, operations, store::Store, undo, upload};
@@ -71,7 +71,7 @@ async fn write_of_key(
     let key = query.bytes("key")?;
     let condition = match query.required_number("revision")? {
         0 => Condition::Absent,
-        revision => Condition::Revision(revision),
+        revision => Condition::Revision(Revision(revision)),
     };
     let Some(body) = body else {
         return Ok(WriteOperation::Delete { key, condition, return_previous: false });

@@ -5,8 +5,8 @@ use kv_formats::kubernetes::{foreign_directory, is_object};
 use kv_state::access::{Keys, Need};
 use kv_types::{
     AdminRequest, AdminResponse, Check, Compare, CompareKeys, Fault, Growing, KeyRange, KeyValue,
-    Projection, Relation, SpaceRequest, SpaceSum, Transaction, TransactionOperation,
-    WriteOperation,
+    LeaseId, Projection, Relation, Revision, SpaceRequest, SpaceSum, Transaction,
+    TransactionOperation, WriteOperation,
 };
 use serde_json::{Map, Value, json};
 
@@ -76,7 +76,7 @@ pub(super) async fn leased(store: &mut Store<'_>, query: Query<'_>) -> Result<Va
     let (mut cursor, mut count) = (Cursor::new(store, &query.bytes("prefix")?, b"")?, 0);
     for _ in 0..LEASED_READS {
         let page = cursor.next_page(store, LEASED_KEYS_PER_READ, Projection::KeysOnly).await?;
-        count += page.iter().flatten().filter(|item| item.lease != 0).count();
+        count += page.iter().flatten().filter(|item| item.lease != LeaseId::NONE).count();
     }
     Ok(json!({ "count": count, "is_capped": cursor.position().is_some() }))
 }
@@ -87,7 +87,7 @@ fn exported(item: &KeyValue) -> Value {
         Err(_not_utf8) => (format!("{name}_base64"), base64(bytes).into()),
     };
     let mut fields = Map::from_iter([field("key", &item.key), field("value", &item.value)]);
-    fields.extend((item.lease != 0).then(|| ("lease".to_owned(), item.lease.into())));
+    fields.extend((item.lease != LeaseId::NONE).then(|| ("lease".to_owned(), item.lease.0.into())));
     fields.into()
 }
 
@@ -107,8 +107,7 @@ pub(super) async fn deletion(
     if !add_objects(store, &prefix, seen, &mut writes).await? {
         return Ok(None);
     }
-    let (range, check) =
-        (KeyRange::prefix(prefix), Check::ModRevision(Relation::Less, seen.saturating_add(1)));
+    let (range, check) = (KeyRange::prefix(prefix), Check::ModRevision(Relation::Less, seen + 1));
     let transaction = Transaction {
         when: vec![Compare { keys: CompareKeys::Range(range.clone()), check }],
         then: vec![TransactionOperation::DeleteRange { range }],
@@ -123,7 +122,7 @@ pub(super) async fn deletion(
 async fn add_objects(
     store: &mut Store<'_>,
     prefix: &Bytes,
-    seen: u64,
+    seen: Revision,
     writes: &mut Writes,
 ) -> Result<bool, Fault> {
     // Without all permissions, the one transaction is refused as a whole.
@@ -148,7 +147,7 @@ async fn add_objects(
                 Bytes::copy_from_slice(&item.key),
                 item.mod_revision,
                 None,
-                0,
+                LeaseId::NONE,
             ));
         }
         if writes.objects.len() > OBJECTS_MAX {

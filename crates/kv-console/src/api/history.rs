@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_types::{Change, Fault, KeyRange, KeyValue};
+use kv_types::{Change, Fault, KeyRange, KeyValue, Revision};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -67,9 +67,9 @@ pub(super) async fn of_prefix(store: &mut Store<'_>, query: Query<'_>) -> Result
 struct Walk {
     ranges: Vec<KeyRange>,
     /// The newest revision that has not been visited.
-    at: u64,
+    at: Revision,
     /// The oldest revision that can be read.
-    oldest: u64,
+    oldest: Revision,
     /// The number of revisions that the next read tries to cover. It adapts to the density of the changes.
     span: u64,
     steps: usize,
@@ -80,15 +80,15 @@ impl Walk {
     async fn new(
         store: &mut Store<'_>,
         ranges: Vec<KeyRange>,
-        from: Option<u64>,
+        from: Option<Revision>,
         span: u64,
     ) -> Result<Self, Fault> {
-        let at = store.refresh().await?.min(from.unwrap_or(u64::MAX));
-        let oldest = store.service.view().known_oldest_revision().max(1);
+        let at = store.refresh().await?.min(from.unwrap_or(Revision::MAX));
+        let oldest = store.service.view().known_oldest_revision().max(Revision::FIRST);
         Ok(Self { ranges, at, oldest, span, steps: 0, started: Instant::now() })
     }
 
-    const fn is_finished(&self) -> bool {
+    fn is_finished(&self) -> bool {
         self.at < self.oldest
     }
 
@@ -103,7 +103,7 @@ impl Walk {
         &mut self,
         store: &Store<'_>,
         key: &Bytes,
-    ) -> Result<Option<(u64, Option<KeyValue>)>, Fault> {
+    ) -> Result<Option<(Revision, Option<KeyValue>)>, Fault> {
         self.steps += 1;
         let found = match store.get(key, Some(self.at)).await.map(|(item, _memory)| item) {
             // A version names its own revision, however far back that is. A deletion has to be searched for.
@@ -111,14 +111,14 @@ impl Walk {
             Ok(None) => self.previous_span(store).await?.pop().map(|it| (it.revision, it.now)),
             Err(error) => self.finish_if_compacted(error)?,
         };
-        Ok(found.inspect(|(revision, _)| self.at = revision.saturating_sub(1)))
+        Ok(found.inspect(|(revision, _)| self.at = *revision - 1))
     }
 
     /// Steps back by at least one revision, and returns the changes that it passed, oldest first.
     async fn previous_span(&mut self, store: &Store<'_>) -> Result<Vec<Change>, Fault> {
         loop {
             self.steps += 1;
-            let after = self.at.saturating_sub(self.span).max(self.oldest - 1);
+            let after = (self.at - self.span).max(self.oldest - 1);
             let (mut changes, upto) = match store.changes(&self.ranges, after).await {
                 Ok(page) => page,
                 Err(error) => return self.finish_if_compacted(error),
@@ -129,7 +129,7 @@ impl Walk {
                 return Ok(changes);
             }
             // The page was full before it reached `at`. It holds at least one revision, so this ends.
-            self.span = upto.saturating_sub(after).min((self.at - after) / 2);
+            self.span = upto.since(after).min(self.at.since(after) / 2);
             if self.span == 0 {
                 return Err(unexpected_response());
             }
@@ -147,7 +147,7 @@ impl Walk {
     async fn into_page(
         self,
         store: &Store<'_>,
-        entries: Vec<(u64, Bytes, Value)>,
+        entries: Vec<(Revision, Bytes, Value)>,
     ) -> Result<Value, Fault> {
         let (changes, mut entries): (Vec<_>, Vec<_>) =
             entries.into_iter().map(|(revision, key, entry)| ((revision, key), entry)).unzip();

@@ -62,7 +62,7 @@ pub(super) async fn tree(store: &mut Store<'_>, query: Query<'_>) -> Result<Valu
 /// Counts the keys with `prefix`, and returns the revision of the count.
 pub(super) async fn count(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, Fault> {
     let mut count = capped_count(store, &query.bytes("prefix")?, COUNT_MAX).await?;
-    count["revision"] = store.revision().into();
+    count["revision"] = json!(store.revision());
     Ok(count)
 }
 

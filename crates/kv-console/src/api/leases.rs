@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kv_types::{
-    AdminRequest, AdminResponse, Fault, KeyValue, LeaseStatus, NATIVE_LOCKS, lock_queue,
+    AdminRequest, AdminResponse, Fault, KeyValue, LeaseId, LeaseStatus, NATIVE_LOCKS, lock_queue,
 };
 use serde_json::{Value, json};
 
@@ -24,7 +24,7 @@ const CLIENTS_MAX: usize = 10;
 
 /// Lists the leases, starting at the id `from`.
 pub(super) async fn list(store: &Store<'_>, query: Query<'_>) -> Result<Value, Fault> {
-    let from = query.number("from")?.unwrap_or(0);
+    let from = query.number("from")?.unwrap_or(LeaseId::NONE);
     let all = leases(store, AdminRequest::Leases).await?;
     let rest = &all[all.partition_point(|it| it.lease < from)..];
     let (page, rest) = rest.split_at(rest.len().min(LEASES_MAX));
@@ -43,7 +43,7 @@ pub(super) async fn get(store: &Store<'_>, query: Query<'_>) -> Result<Value, Fa
 }
 
 /// Returns a lease, unless it has ended.
-pub(super) async fn find(store: &Store<'_>, lease: u64) -> Result<Option<LeaseStatus>, Fault> {
+pub(super) async fn find(store: &Store<'_>, lease: LeaseId) -> Result<Option<LeaseStatus>, Fault> {
     Ok(leases(store, AdminRequest::Lease { lease }).await?.pop())
 }
 

@@ -24,7 +24,7 @@ pub(super) async fn watch(store: &Store<'_>, query: Query<'_>) -> Result<Value, 
     let current = || service.view().applied().revision;
     let reload_all = || Ok(json!({ "revision": current(), "changes": null }));
     // The page is ahead of the node after a restore, or behind a load balancer.
-    if current().checked_sub(after).is_none_or(|lag| lag > CHANGES_MAX as u64) {
+    if !(after..=after + CHANGES_MAX as u64).contains(&current()) {
         return reload_all();
     }
     let request = WatchRequest { ranges, after, previous: false, wait_ms: WAIT_MS };

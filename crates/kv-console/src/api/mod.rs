@@ -28,7 +28,7 @@ use kv_formats::kubernetes::Object;
 use kv_net::IncomingBody;
 use kv_service::{Charge, RequestContext, Service};
 use kv_state::access::Need;
-use kv_types::{Change, Fault, KeyValue, Permission};
+use kv_types::{Change, Fault, KeyValue, LeaseId, Permission};
 use serde_json::{Value, json};
 
 use self::store::Store;
@@ -191,8 +191,8 @@ fn preview(value: &[u8]) -> String {
     base64(&value[..value.len().min(BYTES_MAX)])
 }
 
-fn lease_id(lease: u64) -> Option<String> {
-    (lease != 0).then(|| lease.to_string())
+fn lease_id(lease: LeaseId) -> Option<String> {
+    (lease != LeaseId::NONE).then(|| lease.to_string())
 }
 
 fn describe_change(change: &Change) -> Value {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kv_types::{Change, Fault};
+use kv_types::{Change, Fault, Revision};
 use serde_json::{Value, json};
 
 use super::{base64, store::Store};
@@ -14,7 +14,7 @@ const READS_MAX: usize = 64;
 /// A reason not to trust an undo to take back whole transactions.
 pub(super) enum Split {
     /// `revision` also changed `key`, which stays as it is.
-    Found { revision: u64, key: Bytes },
+    Found { revision: Revision, key: Bytes },
     /// There are too many changes to check.
     Possible,
 }
@@ -31,13 +31,13 @@ impl Split {
 /// Looks in `revisions` for a change that `stays`, among all keys that the visitor may read.
 pub(super) async fn find(
     store: &Store<'_>,
-    revisions: &BTreeSet<u64>,
+    revisions: &BTreeSet<Revision>,
     stays: impl Fn(&Change) -> bool,
 ) -> Result<Option<Split>, Fault> {
     let (ranges, mut next) = (store.readable(), revisions.first());
     for _ in 0..READS_MAX {
         let Some(revision) = next else { break };
-        let (changes, upto) = match store.changes(&ranges, revision - 1).await {
+        let (changes, upto) = match store.changes(&ranges, *revision - 1).await {
             Err(error) if error.is_too_large() => break,
             page => page?,
         };

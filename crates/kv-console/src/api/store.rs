@@ -7,7 +7,7 @@ use kv_service::{Charge, Op, Operation, RequestContext, Service};
 use kv_state::access::{Keys, Need};
 use kv_types::{
     AdminRequest, AdminResponse, Change, Consistency, Fault, GetRequest, KeyRange, KeyValue,
-    Permission, Projection, RangeRequest, Request, Response, WatchRequest,
+    Permission, Projection, RangeRequest, Request, Response, Revision, WatchRequest,
 };
 use serde::Serialize;
 
@@ -18,9 +18,9 @@ pub(super) struct Store<'a> {
     pub(super) service: &'a Arc<Service>,
     pub(super) ctx: &'a RequestContext,
     /// The revision of the first read. That one is linearizable, so the others need no round trip to the leader.
-    revision: Option<u64>,
+    revision: Option<Revision>,
     /// The revision that ranges are read at, unless it is the latest.
-    pub(super) pinned: Option<u64>,
+    pub(super) pinned: Option<Revision>,
     /// Whether reads return this node's own copy, without asking a leader.
     pub(super) is_stale: bool,
 }
@@ -38,7 +38,7 @@ impl<'a> Store<'a> {
     }
 
     /// Returns the revision of the first read of a range.
-    pub(super) const fn revision(&self) -> Option<u64> {
+    pub(super) const fn revision(&self) -> Option<Revision> {
         self.revision
     }
 
@@ -82,7 +82,7 @@ impl<'a> Store<'a> {
     }
 
     /// Returns a revision that includes every acknowledged write. Later reads see at least that state.
-    pub(super) async fn refresh(&mut self) -> Result<u64, Fault> {
+    pub(super) async fn refresh(&mut self) -> Result<Revision, Fault> {
         let revision = match self.is_stale {
             true => self.service.view().applied().revision,
             false => self.service.refresh(TIMEOUT).await?,
@@ -94,7 +94,7 @@ impl<'a> Store<'a> {
     pub(super) async fn get(
         &self,
         key: &Bytes,
-        revision: Option<u64>,
+        revision: Option<Revision>,
     ) -> Result<(Option<KeyValue>, Charge), Fault> {
         let request = GetRequest { key: key.clone(), revision, consistency: self.consistency() };
         let read = self.service.call_charged(self.ctx, Op::new(Request::Get(request), TIMEOUT));
@@ -122,8 +122,8 @@ impl<'a> Store<'a> {
     pub(super) async fn changes(
         &self,
         ranges: &[KeyRange],
-        after: u64,
-    ) -> Result<(Vec<Change>, u64), Fault> {
+        after: Revision,
+    ) -> Result<(Vec<Change>, Revision), Fault> {
         let request = WatchRequest { ranges: ranges.to_vec(), after, previous: false, wait_ms: 0 };
         let Response::Changes { changes, revision } = self.call(Request::Watch(request)).await?
         else {
@@ -133,7 +133,7 @@ impl<'a> Store<'a> {
     }
 
     /// Returns the last revision at or before a time.
-    pub(super) async fn revision_at(&self, unix_ms: u64) -> Result<u64, Fault> {
+    pub(super) async fn revision_at(&self, unix_ms: u64) -> Result<Revision, Fault> {
         let response = self.admin(AdminRequest::RevisionAt { unix_ms }).await?;
         let AdminResponse::RevisionAt { revision, .. } = response else {
             return Err(unexpected_response());
@@ -143,7 +143,10 @@ impl<'a> Store<'a> {
     }
 
     /// Returns the stamp of each revision, given a key that it changed.
-    pub(super) async fn stamps(&self, changes: Vec<(u64, Bytes)>) -> Result<Vec<Stamp>, Fault> {
+    pub(super) async fn stamps(
+        &self,
+        changes: Vec<(Revision, Bytes)>,
+    ) -> Result<Vec<Stamp>, Fault> {
         if self.is_stale {
             return Ok(changes.iter().map(|_| Stamp::default()).collect());
         }

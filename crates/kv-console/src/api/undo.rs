@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kv_types::revert::{self, Action, Verdict};
-use kv_types::{Change, Fault, KeyRange, KeyValue, Transaction, WriteOperation};
+use kv_types::{Change, Fault, KeyRange, KeyValue, LeaseId, Revision, Transaction, WriteOperation};
 use serde_json::{Value, json};
 
 use super::{
@@ -31,7 +31,7 @@ const BYTES_MAX: usize = 4 << 20;
 const READS_MAX: usize = 64;
 
 /// The keys that have changed in a period, each with the revisions of its changes.
-type Changed = BTreeMap<Bytes, Vec<u64>>;
+type Changed = BTreeMap<Bytes, Vec<Revision>>;
 
 /// The writes that undo a period.
 #[derive(Default)]
@@ -50,22 +50,22 @@ struct Plan {
     /// The keys whose old values have expired, so that a deletion of them makes no difference.
     outlived: BTreeSet<Bytes>,
     /// The revisions that the steps take back, or `None` if there were too many changes to list them.
-    revisions: Option<BTreeSet<u64>>,
+    revisions: Option<BTreeSet<Revision>>,
     /// Whether each lease that was looked up has ended.
-    has_ended: BTreeMap<u64, bool>,
+    has_ended: BTreeMap<LeaseId, bool>,
 }
 
 struct Step {
     key: Bytes,
     action: Action,
     /// The key's revision, or 0 if it does not exist.
-    seen: u64,
+    seen: Revision,
     /// The value to restore, or `None` to delete the key.
     value: Option<Bytes>,
     /// The lease to attach the value to, or 0.
-    lease: u64,
+    lease: LeaseId,
     /// The revision at which the key of the value was created.
-    created: u64,
+    created: Revision,
     /// Whether the key is an object of Kubernetes now.
     is_object: bool,
 }
@@ -105,7 +105,7 @@ pub(super) async fn writes(
     let revision = query.required_number("revision")?;
     store.refresh().await?;
     let plan = Plan::new(store, query, period, revision).await?;
-    if query.number("steps")?.is_some_and(|shown| shown != plan.steps.len() as u64) {
+    if query.number("steps")?.is_some_and(|shown: usize| shown != plan.steps.len()) {
         return Ok(None);
     }
     if plan.steps.is_empty() {
@@ -119,7 +119,8 @@ pub(super) async fn writes(
         let write = guarded(key.clone(), seen, value.clone(), lease);
         match value {
             Some(value) => {
-                let other = writes.objects.put(&key, &value, created, seen > 0, write);
+                let other =
+                    writes.objects.put(&key, &value, created.0, seen > Revision::ZERO, write);
                 others.extend(other.map_err(|error| refusal(&error.to_string()))?);
             }
             None if is_object => writes.objects.delete(write),
@@ -138,12 +139,13 @@ impl Plan {
     async fn new(
         store: &Store<'_>,
         query: Query<'_>,
-        [after, upto]: [u64; 2],
-        revision: u64,
+        [after, upto]: [Revision; 2],
+        revision: Revision,
     ) -> Result<Self, Fault> {
         let (changed, is_complete) = select(store, query, [after, upto.min(revision)]).await?;
         let (mut plan, mut revisions, mut bytes) = (Self::default(), BTreeSet::new(), 0);
-        let revision_of = |item: &Option<KeyValue>| item.as_ref().map_or(0, |it| it.mod_revision);
+        let revision_of =
+            |item: &Option<KeyValue>| item.as_ref().map_or(Revision::ZERO, |it| it.mod_revision);
         for (key, changes) in changed {
             let at = async |at| store.get(&key, Some(at)).await.map(|(item, _memory)| item);
             let now = at(revision).await?;
@@ -159,7 +161,7 @@ impl Plan {
             let Some((action, lease)) = plan.decide(store, query, &key, versions).await? else {
                 continue;
             };
-            let created = then.as_ref().map_or(0, |it| it.create_revision);
+            let created = then.as_ref().map_or(Revision::ZERO, |it| it.create_revision);
             let is_object =
                 now.as_ref().is_some_and(|it| kv_formats::kubernetes::is_object(&key, &it.value));
             let value = then.map(|it| it.value);
@@ -191,8 +193,8 @@ impl Plan {
         query: Query<'_>,
         key: &Bytes,
         [now, then]: [Option<&KeyValue>; 2],
-    ) -> Result<Option<(Action, u64)>, Fault> {
-        let current_lease = now.map_or(0, |it| it.lease);
+    ) -> Result<Option<(Action, LeaseId)>, Fault> {
+        let current_lease = now.map_or(LeaseId::NONE, |it| it.lease);
         let mut verdict = revert::plan(key, now, then, self.has_expired(store, [now, then]).await?);
         if verdict == Verdict::Expired {
             self.expired += 1;
@@ -208,7 +210,8 @@ impl Plan {
             Verdict::Expired | Verdict::Unchanged => None,
             Verdict::Owned => {
                 self.owned += 1;
-                let write = then.map_or((Action::Delete, 0), |_| (Action::Update, current_lease));
+                let write = then
+                    .map_or((Action::Delete, LeaseId::NONE), |_| (Action::Update, current_lease));
                 query.flag("owned").then_some(write)
             }
             Verdict::Lock => {
@@ -224,8 +227,8 @@ impl Plan {
         store: &Store<'_>,
         versions: [Option<&KeyValue>; 2],
     ) -> Result<bool, Fault> {
-        let [current, lease] = versions.map(|it| it.map_or(0, |it| it.lease));
-        if [0, current].contains(&lease) {
+        let [current, lease] = versions.map(|it| it.map_or(LeaseId::NONE, |it| it.lease));
+        if [LeaseId::NONE, current].contains(&lease) {
             return Ok(false);
         }
         if let Some(has_ended) = self.has_ended.get(&lease) {
@@ -252,7 +255,7 @@ impl Plan {
 async fn select(
     store: &Store<'_>,
     query: Query<'_>,
-    period: [u64; 2],
+    period: [Revision; 2],
 ) -> Result<(Changed, bool), Fault> {
     if query.raw("key").is_some() {
         let key = query.bytes("key")?;
@@ -272,7 +275,7 @@ async fn select(
 async fn changes(
     store: &Store<'_>,
     ranges: &[KeyRange],
-    [mut after, upto]: [u64; 2],
+    [mut after, upto]: [Revision; 2],
 ) -> Result<(Changed, bool), Fault> {
     let mut changed = Changed::new();
     for _ in 0..READS_MAX {

@@ -44,7 +44,7 @@ pub(super) async fn read(
         let size = body.size_hint().lower().saturating_add(value.len() as u64);
         if size > VALUE_BYTES_MAX as u64 {
             return Err(Fault::TooLarge {
-                node: service.view().id().get(),
+                node: service.view().id(),
                 what: "value".to_owned(),
                 size,
                 limit: VALUE_BYTES_MAX as u64,

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use kv_formats::kubernetes::Writer;
 use kv_types::{
-    Check, Compare, CompareKeys, Fault, Relation, Request, Response, Transaction,
-    TransactionOperation, WriteOperation, WriteRequest,
+    Check, Compare, CompareKeys, Fault, LeaseId, Relation, Request, Response, Revision,
+    Transaction, TransactionOperation, WriteOperation, WriteRequest,
 };
 
 use super::store::{Store, unexpected_response};
@@ -19,9 +19,9 @@ pub(super) type Guarded = (Compare, TransactionOperation);
 /// Returns a write that requires its key to have the revision `seen`, which is 0 if it does not exist.
 pub(super) fn guarded(
     key: bytes::Bytes,
-    seen: u64,
+    seen: Revision,
     value: Option<bytes::Bytes>,
-    lease: u64,
+    lease: LeaseId,
 ) -> Guarded {
     let compare = Compare {
         keys: CompareKeys::One(key.clone()),
@@ -50,17 +50,17 @@ impl From<WriteOperation> for Writes {
 
 impl Writes {
     /// Returns the last revision, or `None` if a key has changed. The other objects are written even then.
-    pub(super) async fn commit(self, store: &Store<'_>) -> Result<Option<u64>, Fault> {
+    pub(super) async fn commit(self, store: &Store<'_>) -> Result<Option<Revision>, Fault> {
         let (last, is_complete) = (&AtomicU64::new(0), &AtomicBool::new(true));
         if let Some(operation) = self.together {
             let Some(revision) = commit(store, operation).await? else { return Ok(None) };
-            last.store(revision, Ordering::Relaxed);
+            last.store(revision.0, Ordering::Relaxed);
         }
         let write = |(compare, write): Guarded| async move {
             let transaction =
                 Transaction { when: vec![compare], then: vec![write], otherwise: Vec::new() };
             let written = commit(store, WriteOperation::Transaction(transaction)).await?;
-            last.fetch_max(written.unwrap_or(0), Ordering::Relaxed);
+            last.fetch_max(written.unwrap_or(Revision::ZERO).0, Ordering::Relaxed);
             is_complete.fetch_and(written.is_some(), Ordering::Relaxed);
             Ok::<_, Fault>(())
         };
@@ -73,11 +73,11 @@ impl Writes {
             };
             return Ok(result.succeeded.then_some(revision));
         }
-        Ok(is_complete.load(Ordering::Relaxed).then(|| last.load(Ordering::Relaxed)))
+        Ok(is_complete.load(Ordering::Relaxed).then(|| Revision(last.load(Ordering::Relaxed))))
     }
 }
 
-async fn commit(store: &Store<'_>, operation: WriteOperation) -> Result<Option<u64>, Fault> {
+async fn commit(store: &Store<'_>, operation: WriteOperation) -> Result<Option<Revision>, Fault> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "these writes have no other responses")]
     Ok(match store.call(Request::Write(WriteRequest { tag: None, operation })).await? {
         Response::Written { revision, .. } | Response::Deleted { revision, .. } => Some(revision),

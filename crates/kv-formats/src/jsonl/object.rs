@@ -5,7 +5,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kv_types::KeyValue;
+use kv_types::{KeyValue, LeaseId};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::Value;
 
@@ -92,21 +92,22 @@ pub fn item(item: &KeyValue, keys_only: bool) -> Object {
     let object = Object::new().with_bytes("key", &item.key);
     let object = if keys_only { object } else { object.with_bytes("value", &item.value) };
     object
-        .with("create_revision", item.create_revision)
-        .with("mod_revision", item.mod_revision)
+        .with("create_revision", item.create_revision.0)
+        .with("mod_revision", item.mod_revision.0)
         .with("version", item.version)
-        .with("lease", item.lease)
+        .with("lease", item.lease.0)
 }
 
 /// Converts an item of `export`: the key, the value, and the lease if there is one.
 pub fn exported(item: &KeyValue) -> Object {
     let pair = Object::new().with_bytes("key", &item.key).with_bytes("value", &item.value);
-    if item.lease == 0 { pair } else { pair.with("lease", item.lease) }
+    if item.lease == LeaseId::NONE { pair } else { pair.with("lease", item.lease.0) }
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use kv_types::{LeaseId, Revision};
 
     use super::*;
     use crate::jsonl::fields::Fields;
@@ -115,10 +116,10 @@ mod tests {
         KeyValue {
             key: Bytes::copy_from_slice(key),
             value: Bytes::copy_from_slice(value),
-            create_revision: 2,
-            mod_revision: 3,
+            create_revision: Revision(2),
+            mod_revision: Revision(3),
             version: 2,
-            lease: 0,
+            lease: LeaseId::NONE,
         }
     }
 

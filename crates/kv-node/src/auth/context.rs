@@ -8,7 +8,10 @@ use kv_state::{
     command,
     command::Operation,
 };
-use kv_types::{AdminRequest, Fault, KeyRange, LoginRefusal, Permission, Redacted, TokenId};
+use kv_types::{
+    AdminRequest, Fault, KeyRange, LeaseId, LoginRefusal, Permission, Redacted, Revision, TokenId,
+};
+use raft_core::NodeId;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::denials::Denials;
@@ -140,7 +143,7 @@ impl fmt::Display for Principal {
 /// A principal and a snapshot of its permissions.
 #[derive(Clone, Debug)]
 pub struct AuthContext {
-    node: u64,
+    node: NodeId,
     live: LiveAccess,
     principal: Principal,
     access: Arc<Access>,
@@ -151,7 +154,7 @@ pub struct AuthContext {
 }
 
 impl AuthContext {
-    pub(crate) fn new(node: u64, live: &LiveAccess, principal: Principal) -> Self {
+    pub(crate) fn new(node: NodeId, live: &LiveAccess, principal: Principal) -> Self {
         Self {
             node,
             live: live.clone(),
@@ -360,7 +363,7 @@ impl AuthContext {
         }
     }
 
-    fn check_stamps(&self, changes: &[(u64, Bytes)]) -> Result<(), Fault> {
+    fn check_stamps(&self, changes: &[(Revision, Bytes)]) -> Result<(), Fault> {
         let keys =
             changes.iter().map(|(_, key)| if key.is_empty() { Keys::ALL } else { Keys::One(key) });
         self.check_all(keys.map(Need::Read))
@@ -406,8 +409,9 @@ impl AuthContext {
                 self.check(Need::Read(Keys::ALL))
             }
             AdminRequest::KeepAlive { leases } => {
-                let is_foreign =
-                    |lease: &u64| ![NOBODY, self.user()].contains(&self.live.lease_owner(*lease));
+                let is_foreign = |lease: &LeaseId| {
+                    ![NOBODY, self.user()].contains(&self.live.lease_owner(*lease))
+                };
                 let foreign = leases.iter().copied().filter(is_foreign).map(Need::Lease);
                 self.check_all(std::iter::once(Need::Something).chain(foreign))
             }

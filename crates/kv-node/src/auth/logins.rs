@@ -16,6 +16,7 @@ use kv_types::{
     AccessChange, BCRYPT_COST_MAX, Fault, LoggedIn, Login, LoginRefusal, Secret, TokenId,
     bcrypt_cost,
 };
+use raft_core::NodeId;
 use tokio::time::timeout;
 
 use super::{Auth, AuthContext, Principal, context::Credential, token_uses::millis};
@@ -24,7 +25,7 @@ use super::{Auth, AuthContext, Principal, context::Credential, token_uses::milli
 const TOKEN_KEY_TIMEOUT: Duration = Duration::from_secs(2);
 const ETCD_BCRYPT_COST: u32 = 10;
 
-pub(super) fn refused(node: u64, reason: impl Into<LoginRefusal>) -> Fault {
+pub(super) fn refused(node: NodeId, reason: impl Into<LoginRefusal>) -> Fault {
     Fault::LoginRefused { node, reason: reason.into(), retry_after_ms: 0 }
 }
 

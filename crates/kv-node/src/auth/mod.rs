@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use kv_config::operations::LiveOperations;
 use kv_state::access::{LiveAccess, Rules};
+use raft_core::NodeId;
 use tokio::sync::watch;
 
 use self::{denials::Denials, passwords::Passwords, token_uses::TokenUses};
@@ -30,7 +31,7 @@ pub use self::user_pass::UserPass;
 /// The users and roles of the cluster, as far as this node knows them.
 #[derive(Debug)]
 pub struct Auth {
-    node: u64,
+    node: NodeId,
     /// The latest users and roles.
     pub live: LiveAccess,
     /// The log index of their last change.
@@ -43,7 +44,7 @@ pub struct Auth {
 
 impl Auth {
     pub(crate) fn new(
-        node: u64,
+        node: NodeId,
         live: LiveAccess,
         settings: LiveOperations,
         memory: Arc<MemoryBudget>,

@@ -17,6 +17,7 @@ use kv_replica::pipeline::{Source, Throttle};
 use kv_runtime::spawn_blocking;
 use kv_types::{Fault, LoginRefusal, Overload};
 use parking_lot::Mutex;
+use raft_core::NodeId;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, sleep, timeout},
@@ -41,7 +42,7 @@ const RETENTION: Duration = QUEUE_TIMEOUT.saturating_mul(2);
 /// The verifier of a node's passwords and keys.
 #[derive(Debug)]
 pub(super) struct Passwords {
-    node: u64,
+    node: NodeId,
     memory: Arc<MemoryBudget>,
     queue: Semaphore,
     threads: Arc<Semaphore>,
@@ -56,7 +57,7 @@ struct Turn {
 }
 
 impl Passwords {
-    pub(super) fn new(node: u64, memory: Arc<MemoryBudget>) -> Self {
+    pub(super) fn new(node: NodeId, memory: Arc<MemoryBudget>) -> Self {
         let (queue, threads) = (Semaphore::new(QUEUE_BYTES), Arc::new(Semaphore::new(THREADS_MAX)));
         Self {
             node,
@@ -200,7 +201,10 @@ mod tests {
 
     /// Returns a verifier that has just accepted the password `right`, and its hash.
     async fn primed() -> (Arc<Passwords>, String) {
-        let passwords = Arc::new(Passwords::new(1, MemoryBudget::new(1, 256 << 20, None).into()));
+        let passwords = Arc::new(Passwords::new(
+            NodeId::new(1).unwrap(),
+            MemoryBudget::new(NodeId::new(1).unwrap(), 256 << 20, None).into(),
+        ));
         let stored = secrets::hash_with_bcrypt("right", 4).unwrap();
         passwords.verify(None, stored.clone(), "right".into()).await.unwrap();
         (passwords, stored)

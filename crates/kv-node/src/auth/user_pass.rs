@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use kv_state::{StateReader, command};
 use kv_types::{Fault, GetRequest, WriteRequest};
+use raft_core::NodeId;
 
 use super::{AuthContext, Principal};
 use crate::base::read_request::ReadRequest;
@@ -14,7 +15,7 @@ pub struct UserPass(AuthContext);
 impl UserPass {
     /// Takes the snapshot from the state of `node`. Returns `None` if the user does not exist there.
     #[must_use]
-    pub fn new(node: u64, state: &StateReader, user: &str) -> Option<Self> {
+    pub fn new(node: NodeId, state: &StateReader, user: &str) -> Option<Self> {
         let principal = Principal::named(user, &state.access().now());
         (principal != Principal::Anonymous)
             .then(|| Self(AuthContext::new(node, state.access(), principal)))

@@ -318,6 +318,7 @@ impl AsyncWrite for Metered {
 #[cfg(test)]
 mod tests {
     use futures::FutureExt as _;
+    use raft_core::NodeId;
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _, duplex},
         time::timeout,
@@ -328,7 +329,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     fn accounts() -> [Arc<Account>; 2] {
-        let budget = Arc::new(MemoryBudget::new(1, 8 * MIB, None));
+        let budget = Arc::new(MemoryBudget::new(NodeId::new(1).unwrap(), 8 * MIB, None));
         [(); 2].map(|()| Account::new(Arc::clone(&budget)))
     }
 

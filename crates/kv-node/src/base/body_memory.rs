@@ -180,6 +180,7 @@ mod tests {
     use std::future::{pending, ready};
 
     use futures::{FutureExt as _, future::join_all};
+    use raft_core::NodeId;
     use tokio::time::sleep;
 
     use super::*;
@@ -188,7 +189,7 @@ mod tests {
 
     /// Returns a budget with room for four messages of 1 MiB.
     fn budget() -> MemoryBudget {
-        MemoryBudget::new(1, 32 * MIB, None)
+        MemoryBudget::new(NodeId::new(1).unwrap(), 32 * MIB, None)
     }
 
     fn memory() -> BodyMemory {

@@ -8,6 +8,7 @@
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use kv_state::{DATA, HistoryPin, StateReader};
+use kv_types::Revision;
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
@@ -54,7 +55,7 @@ pub(crate) struct Terms {
     pub(crate) client: u64,
     pub(crate) purpose: Purpose,
     /// The history after this revision is kept.
-    pub(crate) revision: u64,
+    pub(crate) revision: Revision,
     /// The time at which the revision was pinned.
     pub(crate) since: Instant,
 }
@@ -120,7 +121,12 @@ impl HistoryHolds {
     }
 
     /// Returns a new hold for a watch that has moved to `position`. If that is compacted, the hold has the history and the age of `old`.
-    pub fn renew(self: &Arc<Self>, client: u64, old: Option<&Hold>, position: u64) -> Option<Hold> {
+    pub fn renew(
+        self: &Arc<Self>,
+        client: u64,
+        old: Option<&Hold>,
+        position: Revision,
+    ) -> Option<Hold> {
         match self.state.pin_history_after(position) {
             Some(pin) => Some(self.hold(client, Purpose::Watch, pin)),
             None => old.and_then(|old| Some(self.insert(old.0.terms, old.pin()?))),
@@ -136,8 +142,8 @@ impl HistoryHolds {
     }
 
     /// Returns the revision before which the engine keeps history only for holds. Backups may keep it below the compaction revision.
-    fn floor(&self) -> u64 {
-        self.state.engine().floor(DATA).0
+    fn floor(&self) -> Revision {
+        Revision(self.state.engine().floor(DATA).0)
     }
 
     /// Revokes the holds that are due, and returns those of them that kept compacted history. `must_yield` selects the
@@ -180,7 +186,7 @@ impl Hold {
 
     /// Returns the revision after which the history is kept.
     #[must_use]
-    pub fn revision(&self) -> u64 {
+    pub fn revision(&self) -> Revision {
         self.0.terms.revision
     }
 

@@ -85,8 +85,8 @@ impl LocalNode {
     }
 
     /// Returns the id as it appears on the wire.
-    pub const fn node(&self) -> u64 {
-        self.id.get()
+    pub const fn node(&self) -> NodeId {
+        self.id
     }
 
     /// Returns the peer address that the settings give this node.

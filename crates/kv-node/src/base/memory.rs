@@ -10,6 +10,7 @@ use std::{
 
 use kv_net::{RequestMemory, Reservation};
 use kv_types::{Fault, Overload, Threshold};
+use raft_core::NodeId;
 use tokio::sync::{Mutex, MutexGuard};
 
 /// The budget is at most this fraction of the memory that the process may use; the engine and the log need the rest.
@@ -26,7 +27,7 @@ const WAITING_UPLOADS: usize = 256;
 /// The budget `limits.client-memory`, and its shares.
 #[derive(Debug)]
 pub struct MemoryBudget {
-    node: u64,
+    node: NodeId,
     total: RequestMemory,
     stream_window: usize,
     calls: RequestMemory,
@@ -94,7 +95,7 @@ impl MemoryBudget {
     }
 
     /// Creates a budget of `bytes`, or less if the process is limited to `process_limit`.
-    pub fn new(node: u64, bytes: usize, process_limit: Option<u64>) -> Self {
+    pub fn new(node: NodeId, bytes: usize, process_limit: Option<u64>) -> Self {
         let (stream_window, _waiting) = Self::flow_control(bytes);
         let cap = process_limit.and_then(|limit| usize::try_from(limit / PROCESS_DIVISOR).ok());
         let bytes = bytes.min(cap.unwrap_or(usize::MAX));
@@ -116,7 +117,7 @@ impl MemoryBudget {
         }
     }
 
-    pub(super) const fn node(&self) -> u64 {
+    pub(super) const fn node(&self) -> NodeId {
         self.node
     }
 
@@ -207,7 +208,7 @@ mod tests {
 
     #[test]
     fn shares_count_against_total() {
-        let budget = MemoryBudget::new(1, 64 * MIB, None);
+        let budget = MemoryBudget::new(NodeId::new(1).unwrap(), 64 * MIB, None);
         let calls = budget.try_reserve(MemoryUse::Calls, 32 * MIB).unwrap();
         assert!(budget.try_reserve(MemoryUse::Calls, 1).is_err());
         let _streams = budget.try_reserve(MemoryUse::Streams, 32 * MIB).unwrap();
@@ -218,7 +219,15 @@ mod tests {
 
     #[test]
     fn budget_respects_process_limit() {
-        assert_eq!(MemoryBudget::new(1, 256 * MIB, Some(512 << 20)).total().capacity(), 128 * MIB);
-        assert_eq!(MemoryBudget::new(1, 256 * MIB, Some(8 << 30)).total().capacity(), 256 * MIB);
+        assert_eq!(
+            MemoryBudget::new(NodeId::new(1).unwrap(), 256 * MIB, Some(512 << 20))
+                .total()
+                .capacity(),
+            128 * MIB
+        );
+        assert_eq!(
+            MemoryBudget::new(NodeId::new(1).unwrap(), 256 * MIB, Some(8 << 30)).total().capacity(),
+            256 * MIB
+        );
     }
 }

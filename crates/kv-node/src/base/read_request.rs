@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_types::{
-    CompareKeys, Consistency, GetRequest, OrderedOperation, OrderedTransaction, RangeRequest,
-    Response, SpaceRequest, TokenId, WatchRequest,
+    CompareKeys, Consistency, GetRequest, LeaseId, OrderedOperation, OrderedTransaction,
+    RangeRequest, Response, Revision, SpaceRequest, TokenId, WatchRequest,
 };
 use serde::{Deserialize, Serialize};
 
 use super::holds::Hold;
 
 /// The response to a [`ReadRequest::Barrier`], which its caller ignores.
-pub(crate) const CAUGHT_UP: Response = Response::Value { revision: 0, found: None };
+pub(crate) const CAUGHT_UP: Response = Response::Value { revision: Revision::ZERO, found: None };
 
 /// A read of the applied state. Followers forward it in its serialized form, so new variants go at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -34,7 +34,7 @@ pub enum ReadRequest {
     /// The keys of all locks, or one key of a queue.
     LockKeys(Option<Bytes>),
     /// The times and authors of changes.
-    Stamps(Arc<[(u64, Bytes)]>),
+    Stamps(Arc<[(Revision, Bytes)]>),
     /// The revision at a Unix time in milliseconds.
     RevisionAt(u64),
     /// Watch events, and the history that is held for them.
@@ -55,17 +55,17 @@ pub enum ReadRequest {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum Listing {
     /// Whether a lease exists.
-    Lease(u64),
+    Lease(LeaseId),
     /// A lease with its keys.
-    LeaseKeys(u64),
+    LeaseKeys(LeaseId),
     /// The ids of all leases.
     LeaseIds,
     /// The leases that a range of revisions has created.
     CreatedLeases {
         /// The revision before the range.
-        after: u64,
+        after: Revision,
         /// Its last revision.
-        upto: u64,
+        upto: Revision,
     },
     /// The limits.
     Limits,
@@ -124,7 +124,7 @@ mod tests {
     /// A rolling upgrade depends on the order of the variants. Their contents are wire types, which have golden files.
     #[test]
     fn variants_keep_their_numbers() {
-        let (consistency, range) = (Consistency::AtLeast(5), KeyRange::prefix("k"));
+        let (consistency, range) = (Consistency::AtLeast(Revision(5)), KeyRange::prefix("k"));
         let get = ReadRequest::Get(GetRequest { key: "k".into(), revision: None, consistency });
         let projection = kv_types::Projection::Count;
         let range = RangeRequest {

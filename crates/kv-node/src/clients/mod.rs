@@ -20,7 +20,7 @@ use kv_state::{
     access::{Access, NOBODY, SUPERUSER},
 };
 use kv_telemetry::advice::Strangers;
-use kv_types::{ANONYMOUS, ClientReport, ROOT, Resource, show_name};
+use kv_types::{ANONYMOUS, ClientReport, LeaseId, ROOT, Resource, show_name};
 use parking_lot::Mutex;
 use raft_core::Micros;
 use tokio::{sync::watch, time::sleep};
@@ -81,7 +81,7 @@ struct State {
     /// The user whose connection it counts as.
     owner: Option<(UserId, Arc<UserUsage>, Counted)>,
     /// The leases that it has granted or renewed, and when they would expire.
-    leases: BTreeMap<u64, Micros>,
+    leases: BTreeMap<LeaseId, Micros>,
     /// The time of the latest such grant or renewal.
     renewed_at: Micros,
 }
@@ -99,7 +99,7 @@ impl Client {
     }
 
     /// Records the time that a lease has left at `now`, which is 0 if it has ended.
-    pub fn record_lease(&self, now: Micros, lease: u64, ttl_ms: u64) {
+    pub fn record_lease(&self, now: Micros, lease: LeaseId, ttl_ms: u64) {
         let State { leases, renewed_at, .. } = &mut *self.state.lock();
         *renewed_at = now;
         match ttl_ms {
@@ -109,7 +109,7 @@ impl Client {
     }
 
     /// Returns whether a renewal is routine: the client renews on a timer rather than back to back, and well before the expiry.
-    pub fn is_routine_renewal(&self, now: Micros, lease: u64) -> bool {
+    pub fn is_routine_renewal(&self, now: Micros, lease: LeaseId) -> bool {
         let state = self.state.lock();
         state.renewed_at.after(ROUTINE_PAUSE) <= now
             && state
@@ -304,19 +304,25 @@ impl Clients {
 
 #[cfg(test)]
 mod tests {
+    use raft_core::NodeId;
+
     use super::*;
     use crate::base::memory::MemoryBudget;
 
     #[test]
     fn only_a_periodic_and_timely_renewal_is_routine() {
-        let account = Account::new(Arc::new(MemoryBudget::new(1, 1 << 20, None)));
+        let account =
+            Account::new(Arc::new(MemoryBudget::new(NodeId::new(1).unwrap(), 1 << 20, None)));
         let client = Clients::new(Clock::start()).create("client".into(), account);
         let second = |seconds: u64| Micros(seconds * 1_000_000);
-        client.record_lease(second(10), 1, 15_000);
+        client.record_lease(second(10), LeaseId(1), 15_000);
         let is_routine = |at, lease| client.is_routine_renewal(second(at), lease);
-        assert_eq!([10, 15, 24, 30].map(|at| is_routine(at, 1)), [false, true, false, false]);
-        assert!(!is_routine(15, 2), "after a reconnection, it may be about to expire");
-        client.record_lease(second(15), 2, 15_000);
-        assert!(!is_routine(15, 1), "the client renews one lease after another");
+        assert_eq!(
+            [10, 15, 24, 30].map(|at| is_routine(at, LeaseId(1))),
+            [false, true, false, false]
+        );
+        assert!(!is_routine(15, LeaseId(2)), "after a reconnection, it may be about to expire");
+        client.record_lease(second(15), LeaseId(2), 15_000);
+        assert!(!is_routine(15, LeaseId(1)), "the client renews one lease after another");
     }
 }

@@ -76,7 +76,7 @@ impl ReadForwarder {
     }
 
     /// Queues the reads of one call to `node`.
-    pub(crate) fn send(&self, node: u64, job: ReadJob) {
+    pub(crate) fn send(&self, node: NodeId, job: ReadJob) {
         let (lane, client) = match job.has_scan() {
             true => (&self.scans, job.client()),
             false => (&self.lookups, Client::default()),

@@ -138,7 +138,7 @@ impl LinkOwner for Owner {
             self.cluster.local.lifecycle.fail(ReplicaFailure::Apply { reason }.into());
         }
         if let Refusal::Removed { node, at } = refusal
-            && node == self.cluster.local.node()
+            && node == self.cluster.local.node().get()
         {
             let msg = Message::Removed { at: LogIndex(at) };
             let envelope = Envelope { from: peer, to: self.cluster.local.id, term: Term(0), msg };

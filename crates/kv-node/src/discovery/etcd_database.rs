@@ -230,6 +230,8 @@ impl EtcdDatabase {
 mod tests {
     use std::assert_matches;
 
+    use kv_types::Revision;
+
     use super::*;
     use crate::discovery::EtcdOrigin;
 
@@ -241,15 +243,15 @@ mod tests {
     /// Every entry is a write, so its index is also a revision.
     fn stopped(applied: u64, logged: u64) -> EtcdDatabase {
         let import = EtcdImport {
-            revision: applied,
+            revision: Revision(applied),
             hash: applied.to_string(),
             stage: ImportStage::Comparing,
         };
         EtcdDatabase { import, cluster_id: Some(7), applied, logged }
     }
 
-    fn restored(revision: u64) -> EtcdDatabase {
-        EtcdDatabase { cluster_id: None, applied: 3, logged: 3, ..stopped(revision, revision) }
+    fn restored(revision: Revision) -> EtcdDatabase {
+        EtcdDatabase { cluster_id: None, applied: 3, logged: 3, ..stopped(revision.0, revision.0) }
     }
 
     fn vacant(database: Option<EtcdDatabase>) -> Option<Reply> {
@@ -318,9 +320,12 @@ mod tests {
 
     #[test]
     fn restored_majority_must_have_the_only_database() {
-        let (same, other, empty) =
-            (|| vacant(Some(restored(7))), vacant(Some(restored(8))), || vacant(None));
-        let with = |others| choose(&restored(7), others).unwrap();
+        let (same, other, empty) = (
+            || vacant(Some(restored(Revision(7)))),
+            vacant(Some(restored(Revision(8)))),
+            || vacant(None),
+        );
+        let with = |others| choose(&restored(Revision(7)), others).unwrap();
         assert_matches!(with([same(), same()]), Choice::Convert { is_complete: true, .. });
         assert_matches!(with([same(), empty()]), Choice::Convert { is_complete: true, .. });
         assert_matches!(with([same(), None]), Choice::Convert { is_complete: false, .. });
@@ -341,15 +346,16 @@ mod tests {
         let join = |ours: EtcdDatabase, view: &View| {
             choose(&ours, [Some(Reply::Member(view.clone())), None])
         };
-        let (mut swapped, restore) = (founded_on(&stopped(5, 5)), founded_on(&restored(5)));
+        let (mut swapped, restore) =
+            (founded_on(&stopped(5, 5)), founded_on(&restored(Revision(5))));
         assert_ne!(swapped.cluster_id, founded_on(&stopped(4, 4)).cluster_id);
         assert_matches!(join(stopped(5, 6), &swapped), Ok(Choice::Convert { .. }));
-        assert_matches!(join(restored(5), &restore), Ok(Choice::Convert { .. }));
+        assert_matches!(join(restored(Revision(5)), &restore), Ok(Choice::Convert { .. }));
         assert_matches!(join(stopped(4, 5), &swapped), Ok(Choice::Receive(it)) if it.founders.is_none());
         // A change of users does not advance the revision.
         let mut newer = stopped(6, 6);
-        newer.import.revision = 5;
-        for (ours, view) in [(newer, &swapped), (restored(4), &restore)] {
+        newer.import.revision = Revision(5);
+        for (ours, view) in [(newer, &swapped), (restored(Revision(4)), &restore)] {
             assert_matches!(join(ours, view), Ok(Choice::Conflict(it)) if it.ends_with(REPLACE_THIS));
         }
         swapped.started.extend(swapped.membership.nodes().keys());

@@ -16,7 +16,9 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kv_replica::{Proposal, pipeline::Claim};
-use kv_types::{AdminRequest, Consistency, Fault, Outcome, Overload, Response, WatchRequest};
+use kv_types::{
+    AdminRequest, Consistency, Fault, Outcome, Overload, Response, Revision, WatchRequest,
+};
 use raft_core::{LogIndex, Micros, NodeId};
 use tokio::time::{Instant, sleep_until};
 
@@ -177,7 +179,7 @@ impl Dispatcher {
         }
     }
 
-    fn read_at(&self, revision: u64, job: ReadJob) {
+    fn read_at(&self, revision: Revision, job: ReadJob) {
         match self.cluster.read_forwarder().filter(|_| self.gate.applied().revision < revision) {
             Some(leader) => leader.send(self.local.node(), job),
             None => self.gate.when_at_revision(revision, job),
@@ -244,7 +246,9 @@ impl Dispatcher {
         match consistency {
             Consistency::Linearizable => Ok(consistency),
             // It waits for its revision, or is forwarded.
-            Consistency::AtLeast(1..) if self.consensus.role().leader.is_some() => Ok(consistency),
+            Consistency::AtLeast(Revision(1..)) if self.consensus.role().leader.is_some() => {
+                Ok(consistency)
+            }
             // A node that has never had any data cannot tell that a key is missing.
             Consistency::Stale { .. } | Consistency::AtLeast(_)
                 if self.gate.applied().index == LogIndex(0) =>

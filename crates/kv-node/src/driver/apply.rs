@@ -194,6 +194,6 @@ impl ApplyDriver {
             format!("the data was replaced by another node's snapshot of revision {revision}");
         self.local.events.add(EventKind::Snapshot, &text);
         let took_ms = took.as_millis();
-        tracing::info!(target: LOG_TARGET, index = index.0, revision, took_ms, "snapshot installed");
+        tracing::info!(target: LOG_TARGET, index = index.0, revision = revision.0, took_ms, "snapshot installed");
     }
 }

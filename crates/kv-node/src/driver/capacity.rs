@@ -17,8 +17,9 @@ use kv_replica::{
     DISK_REPORT_LIFETIME, DiskReport, RESUME_PERCENT, Relief, Space, Urgency, Usage, WARN_PERCENT,
     is_over_quota,
 };
-use kv_state::{DATA, FIRST_REVISION, StateReader, jobs::ApplyJob};
+use kv_state::{DATA, StateReader, jobs::ApplyJob};
 use kv_telemetry::jobs::Job;
+use kv_types::Revision;
 use lsm_store::Store;
 use parking_lot::Mutex;
 use raft_core::LogIndex;
@@ -73,7 +74,7 @@ pub struct Capacity {
 /// The newest compaction that a pass has followed.
 #[derive(Clone, Copy, Debug)]
 struct Reclaimed {
-    revision: u64,
+    revision: Revision,
     at: Option<Instant>,
 }
 
@@ -83,7 +84,7 @@ struct Defragmented {
     request: u64,
     error: Option<String>,
     /// The compacted revision that a reader still needed.
-    pinned: Option<u64>,
+    pinned: Option<Revision>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -102,7 +103,7 @@ impl Capacity {
             disk: watch::Sender::default(),
             purged: watch::Sender::default(),
             relief: Mutex::default(),
-            reclaimed: Mutex::new(Reclaimed { revision: FIRST_REVISION, at: None }),
+            reclaimed: Mutex::new(Reclaimed { revision: Revision::FIRST, at: None }),
             kept_deletes: AtomicU64::new(0),
             was_over_quota: AtomicBool::new(false),
             requests: AtomicU64::new(0),
@@ -139,7 +140,7 @@ impl Capacity {
     }
 
     /// Returns whether the compaction at `revision` may still free space.
-    pub(crate) fn is_reclaiming(&self, revision: u64) -> bool {
+    pub(crate) fn is_reclaiming(&self, revision: Revision) -> bool {
         let reclaimed = *self.reclaimed.lock();
         revision > reclaimed.revision || reclaimed.at.is_some_and(|at| at.elapsed() < SETTLING)
     }
@@ -149,7 +150,7 @@ impl Capacity {
     ///
     /// # Errors
     /// Returns why the engine has failed.
-    pub async fn defragment(&self) -> Result<Option<u64>, String> {
+    pub async fn defragment(&self) -> Result<Option<Revision>, String> {
         let request = self.requests.fetch_add(1, Ordering::AcqRel) + 1;
         let mut results = self.defragmented.subscribe();
         let done = results.wait_for(|done| done.request >= request).await;
@@ -192,7 +193,7 @@ pub(crate) struct Reclaimer<'a> {
     /// Whether the last pass failed, or a reader still needed compacted history.
     must_retry: bool,
     /// The compacted revision that a reader still needed in the last pass.
-    pinned: Option<u64>,
+    pinned: Option<Revision>,
     has_failed: bool,
     rests_until: Instant,
 }
@@ -231,7 +232,7 @@ impl<'a> Reclaimer<'a> {
         let request = capacity.requests.load(Ordering::Acquire);
         let is_requested = request > capacity.defragmented.borrow().request;
         // A backup may hold the floor below the compaction revision.
-        let floor = capacity.state.engine().floor(DATA).0.max(FIRST_REVISION);
+        let floor = Revision(capacity.state.engine().floor(DATA).0).max(Revision::FIRST);
         let revision = self.gate.applied().oldest_revision.min(floor);
         let is_compacted = revision > capacity.reclaimed.lock().revision;
         let (urgency, usage, store) =
@@ -333,22 +334,22 @@ impl<'a> Reclaimer<'a> {
         self.local.jobs.record(Job::Reclaim, result);
         match result {
             Ok(()) if bytes > 0 && urgency >= Urgency::Full => {
-                tracing::info!(target: LOG_TARGET, node, bytes, "space reclaimed")
+                tracing::info!(target: LOG_TARGET, node = node.get(), bytes, "space reclaimed")
             }
             Ok(()) => {}
             Err(_) if self.has_failed => {}
             Err(error) => {
-                tracing::warn!(target: LOG_TARGET, node, %error, "cannot reclaim space; retrying")
+                tracing::warn!(target: LOG_TARGET, node = node.get(), %error, "cannot reclaim space; retrying")
             }
         }
     }
 }
 
 /// Returns the oldest revision that the engine has to keep readable.
-fn oldest_needed(store: &Store) -> u64 {
+fn oldest_needed(store: &Store) -> Revision {
     let metrics = store.metrics();
     let view = metrics.partitions.get(usize::from(DATA.0)).and_then(|data| data.oldest_view);
-    store.floor(DATA).0.min(view.unwrap_or(u64::MAX)).max(FIRST_REVISION)
+    Revision(store.floor(DATA).0.min(view.unwrap_or(u64::MAX))).max(Revision::FIRST)
 }
 
 /// Sends the leader a [`DiskReport`] periodically while the disk is full. Afterwards it reports free space until the earlier reports

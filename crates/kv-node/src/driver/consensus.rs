@@ -356,9 +356,10 @@ impl ConsensusDriver {
                 ControlFlow::Break(answer) => return waiter.answer(answer.map(Into::into)),
             },
             AdminRequest::TransferLeader { from: Some(from), to: None }
-                if leads && from != node =>
+                if leads && from != node.get() =>
             {
-                let response = AdminResponse::HandedOver { leader: Some(node), term: role.term.0 };
+                let response =
+                    AdminResponse::HandedOver { leader: Some(node.get()), term: role.term.0 };
                 return waiter.answer(Ok(Response::Admin(response).into()));
             }
             AdminRequest::TransferLeader { from: _, to } => {

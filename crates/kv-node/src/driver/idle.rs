@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use kv_state::StateReader;
+use kv_types::Revision;
 use tokio::time::Instant;
 
 /// The polling interval for the engine's counters.
@@ -15,14 +16,14 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct IdleCaches {
     timeout: Duration,
     /// The revision and the number of block lookups, which change under any load.
-    activity: (u64, u64),
+    activity: (Revision, u64),
     polled_at: Instant,
     release_at: Option<Instant>,
 }
 
 impl IdleCaches {
     pub(crate) fn new(timeout: Duration) -> Self {
-        Self { timeout, activity: (0, 0), polled_at: Instant::now(), release_at: None }
+        Self { timeout, activity: (Revision::ZERO, 0), polled_at: Instant::now(), release_at: None }
     }
 
     /// Frees the caches once there has been neither a write nor a read of a table for the timeout.

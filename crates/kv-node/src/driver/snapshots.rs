@@ -291,7 +291,7 @@ impl Drop for TransferStats {
 /// The snapshot service for one connection.
 #[derive(Clone)]
 pub(crate) struct SnapshotService {
-    node: u64,
+    node: NodeId,
     inbox: Arc<Inbox<SnapshotWork>>,
     rate_limiter: Arc<RateLimiter>,
     sent: Arc<TransferStats>,
@@ -300,7 +300,7 @@ pub(crate) struct SnapshotService {
 /// The state that all snapshot connections share.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotServer {
-    pub(crate) node: u64,
+    pub(crate) node: NodeId,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) inbox: Arc<Inbox<SnapshotWork>>,
     pub(crate) rate_limiter: Arc<RateLimiter>,

@@ -23,7 +23,7 @@ const LOG_TARGET: &str = "kv_server::server::storage_events";
 
 /// The listener for the engine's events.
 struct EngineListener {
-    node: u64,
+    node: NodeId,
     repair: Arc<Inbox<()>>,
     jobs: Arc<FailingJobs>,
 }
@@ -31,7 +31,7 @@ struct EngineListener {
 /// Returns the event sink for the engine, and the inbox that it notifies of damage.
 pub(crate) fn listen(node: NodeId, jobs: Arc<FailingJobs>) -> (EventSink, Arc<Inbox<()>>) {
     let repair = Arc::new(Inbox::new(Load::NONE, Load::NONE));
-    let listener = EngineListener { node: node.get(), repair: Arc::clone(&repair), jobs };
+    let listener = EngineListener { node: node, repair: Arc::clone(&repair), jobs };
     (EventSink::new(Arc::new(listener)), repair)
 }
 
@@ -46,10 +46,10 @@ impl Listener for EngineListener {
         let node = self.node;
         // Other events are covered by metrics, or are of no use to an operator.
         if let Event::Damaged { file, offset, detail } = event {
-            tracing::error!(target: LOG_TARGET, node, "{} is damaged at byte {offset}: {detail}", file.display());
+            tracing::error!(target: LOG_TARGET, node = node.get(), "{} is damaged at byte {offset}: {detail}", file.display());
             self.repair.push(());
         } else if let Event::JobFailed { job, error } = event {
-            tracing::warn!(target: LOG_TARGET, node,
+            tracing::warn!(target: LOG_TARGET, node = node.get(),
                 job,
                 error,
                 "a background job of the storage engine failed; retrying"
@@ -68,7 +68,7 @@ impl Listener for EngineListener {
 
 /// Measures the free disk space, and reports to consensus when it becomes low or sufficient.
 pub(crate) fn check_space(
-    node: u64,
+    node: NodeId,
     consensus: &ConsensusHandle,
     capacity: &Capacity,
     watch: &mut SpaceWatch,
@@ -76,15 +76,15 @@ pub(crate) fn check_space(
     let Some(space) = watch.measure() else { return };
     let Space { free, needed, is_full, is_short } = space;
     if is_full {
-        tracing::error!(target: LOG_TARGET, node,
+        tracing::error!(target: LOG_TARGET, node = node.get(),
             free,
             needed,
             "the disk is full: writes are refused, reads and deletes still work"
         );
     } else if is_short {
-        tracing::warn!(target: LOG_TARGET, node, free, "disk space is low: old history is discarded");
+        tracing::warn!(target: LOG_TARGET, node = node.get(), free, "disk space is low: old history is discarded");
     } else {
-        tracing::info!(target: LOG_TARGET, node, free, "there is enough free disk space again");
+        tracing::info!(target: LOG_TARGET, node = node.get(), free, "there is enough free disk space again");
     }
     capacity.disk.send_replace(Some(space));
     consensus.queue.push(ReplicaInput::Space(space).into());
@@ -96,13 +96,13 @@ pub(crate) fn report_recovery(local: &LocalNode, is_recovered: bool, set_aside: 
     if !is_recovered {
         let what =
             "this node has lost data: it does not vote until it has recovered it from the others";
-        tracing::warn!(target: LOG_TARGET, node, "{what}");
+        tracing::warn!(target: LOG_TARGET, node = node.get(), "{what}");
         local
             .events
             .add(EventKind::Repair, "the node has lost data, and recovers it from the others");
         return;
     }
-    tracing::info!(target: LOG_TARGET, node, "all lost data has been recovered");
+    tracing::info!(target: LOG_TARGET, node = node.get(), "all lost data has been recovered");
     local.events.add(EventKind::Repair, "all lost data has been recovered");
     let set_aside = set_aside.clone();
     // Removing large files is slow, and consensus must not block on the disk.

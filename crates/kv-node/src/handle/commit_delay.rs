@@ -24,7 +24,7 @@ impl CommitDelay {
         let age = consensus.uncommitted_age();
         let lacks_space = matches!(
             consensus.full_error(),
-            Some(Fault::DiskFull { node, .. }) if node != consensus.status().node_id.get()
+            Some(Fault::DiskFull { node, .. }) if node != consensus.status().node_id
         );
         Self {
             age,

@@ -7,7 +7,7 @@ use std::{
 
 use kv_replica::pipeline::Lag;
 use kv_types::{Consistency, Fault};
-use raft_core::Micros;
+use raft_core::{Micros, NodeId};
 
 use crate::base::clock::Clock;
 
@@ -67,7 +67,7 @@ impl DataAge {
     }
 
     /// Returns the error for a read that needs more recent data than this node has.
-    pub(crate) fn too_stale(&self, node: u64, consistency: Consistency) -> Fault {
+    pub(crate) fn too_stale(&self, node: NodeId, consistency: Consistency) -> Fault {
         let max_age_ms = match consistency {
             Consistency::Stale { max_age_ms } => max_age_ms.unwrap_or(0),
             Consistency::Linearizable | Consistency::AtLeast(_) => 0,

@@ -119,8 +119,10 @@ mod tests {
     use std::assert_matches;
 
     use bytes::BytesMut;
-    use kv_types::{Condition, Fault, Response, SessionTag, WriteOperation, WriteRequest};
-    use raft_core::{LogIndex, LogPos, Term};
+    use kv_types::{
+        Condition, Fault, Response, Revision, SessionTag, WriteOperation, WriteRequest,
+    };
+    use raft_core::{LogIndex, LogPos, NodeId, Term};
     use tokio::time::Instant;
 
     use super::*;
@@ -144,13 +146,14 @@ mod tests {
         writes.waiters(&(1..).zip(commands).map(entry).collect::<Vec<_>>(), |slot| slot)
     }
 
-    fn written(revision: u64) -> Outcome {
+    fn written(revision: Revision) -> Outcome {
         Ok(Response::Written { revision, previous: None }.into())
     }
 
     #[test]
     fn only_the_same_tagged_command_is_recognized() {
-        let (writes, batch) = (Arc::new(ForwardedWrites::default()), Batch::new(1, 2));
+        let (writes, batch) =
+            (Arc::new(ForwardedWrites::default()), Batch::new(NodeId::new(1).unwrap(), 2));
         let (tagged, untagged) = (put(Some(1), "a"), put(None, "a"));
         let replies = [
             writes.list(&tagged, false, batch.slot(0)),
@@ -165,20 +168,22 @@ mod tests {
 
     #[tokio::test]
     async fn local_success_or_any_response_of_the_leader_counts() {
-        let (writes, batch) = (Arc::new(ForwardedWrites::default()), Batch::new(1, 4));
+        let (writes, batch) =
+            (Arc::new(ForwardedWrites::default()), Batch::new(NodeId::new(1).unwrap(), 4));
         let log = [1, 2, 3, 4].map(|sequence| put(Some(sequence), "a"));
         let [first, second, third, fourth] =
             [0, 1, 2, 3].map(|at| writes.list(&log[at], false, batch.slot(at)));
-        let (local, timeout) = (waiters(&writes, &log), Err(Fault::Timeout { node: 2 }));
-        local[0].waiter.fill_if_ok(written(1));
+        let (local, timeout) =
+            (waiters(&writes, &log), Err(Fault::Timeout { node: NodeId::new(2).unwrap() }));
+        local[0].waiter.fill_if_ok(written(Revision(1)));
         first.fill(timeout.clone());
         local[1].waiter.fill_if_ok(timeout.clone());
-        second.fill(written(2));
+        second.fill(written(Revision(2)));
         third.fill(timeout.clone());
-        local[2].waiter.fill_if_ok(written(3));
+        local[2].waiter.fill_if_ok(written(Revision(3)));
         drop(fourth);
         let answers = batch.wait_until(Instant::now()).await;
-        assert_eq!(answers[..3], [written(1), written(2), timeout].map(Some));
+        assert_eq!(answers[..3], [written(Revision(1)), written(Revision(2)), timeout].map(Some));
         assert_matches!(answers[3], Some(Err(Fault::OutcomeUnknown { .. })));
     }
 }

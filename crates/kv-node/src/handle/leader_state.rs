@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kv_state::jobs::Applied;
+use kv_types::Revision;
 use parking_lot::Mutex;
 use raft_core::{LogIndex, Membership};
 
@@ -12,9 +13,9 @@ pub struct Position {
     /// The log index.
     pub index: LogIndex,
     /// The revision at that index.
-    pub revision: u64,
+    pub revision: Revision,
     /// The compaction revision at that index.
-    pub oldest_revision: u64,
+    pub oldest_revision: Revision,
 }
 
 /// The latest reports. They matter only until this node has applied their index.
@@ -26,7 +27,7 @@ pub struct LeaderState {
 
 impl Position {
     /// A takeover may lose log entries, but raises the revision, which therefore counts first.
-    const fn rank(&self) -> (u64, LogIndex) {
+    const fn rank(&self) -> (Revision, LogIndex) {
         (self.revision, self.index)
     }
 

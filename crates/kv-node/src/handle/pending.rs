@@ -22,6 +22,7 @@ use kv_runtime::invariant;
 use kv_state::{ResponseAccount, response_size::memory_bytes, withheld::withhold};
 use kv_types::{Fault, Outcome, Overload, Response, Success};
 use parking_lot::Mutex;
+use raft_core::NodeId;
 use tokio::time::Instant;
 
 use super::write_queue::Turn;
@@ -47,7 +48,7 @@ pub enum Stage {
 /// The responses of one call.
 #[derive(Debug)]
 pub struct Batch {
-    node: u64,
+    node: NodeId,
     begun: Instant,
     /// The time of each [`Stage`] in microseconds since `begun`, or 0 if it was not reached.
     stages: [AtomicU32; 2],
@@ -109,18 +110,18 @@ impl ResponseAccount for OpenBill<'_> {
 
 impl Batch {
     /// Creates the batch for a call of `size` requests to `node`, whose responses are not charged.
-    pub(crate) fn new(node: u64, size: usize) -> Arc<Self> {
+    pub(crate) fn new(node: NodeId, size: usize) -> Arc<Self> {
         Self::with_bills(node, size, Vec::new())
     }
 
     /// Creates the batch for a call with one request for each payer.
-    pub fn charged(node: u64, payers: impl Iterator<Item = Payer>) -> Arc<Self> {
+    pub fn charged(node: NodeId, payers: impl Iterator<Item = Payer>) -> Arc<Self> {
         let bill = |payer| Bill { payer, charge: Charge::default(), unpaid: None };
         let bills = Vec::from_iter(payers.map(bill));
         Self::with_bills(node, bills.len(), bills)
     }
 
-    fn with_bills(node: u64, size: usize, bills: Vec<Bill>) -> Arc<Self> {
+    fn with_bills(node: NodeId, size: usize, bills: Vec<Bill>) -> Arc<Self> {
         let answers = std::iter::repeat_with(|| None).take(size).collect();
         let state = BatchState { answers, missing: size, waker: None, bills };
         let (stages, reader_wait, reader_time) = Default::default();
@@ -158,7 +159,13 @@ impl Batch {
 
     /// Returns the slot of request `index`. Must be called at most once per index.
     pub(crate) fn slot(self: &Arc<Self>, index: usize) -> Slot {
-        Slot { batch: Some(Arc::clone(self)), index, caller: Caller::NODE, turn: None }
+        Slot {
+            node: self.node,
+            batch: Some(Arc::clone(self)),
+            index,
+            caller: Caller::NODE,
+            turn: None,
+        }
     }
 
     /// Waits until all slots are filled or `deadline` passes. Unfilled slots yield `None`.
@@ -232,6 +239,7 @@ fn micros(time: Duration) -> u32 {
 /// The destination of one response.
 #[derive(Debug)]
 pub struct Slot {
+    node: NodeId,
     batch: Option<Arc<Batch>>,
     index: usize,
     caller: Caller,
@@ -283,27 +291,30 @@ impl Drop for Slot {
 
 /// A slot that the first of two responses fills.
 #[derive(Clone, Debug)]
-pub struct SharedSlot(Arc<Mutex<Option<Slot>>>);
+pub struct SharedSlot {
+    node: NodeId,
+    slot: Arc<Mutex<Option<Slot>>>,
+}
 
 impl SharedSlot {
     pub(super) fn new(slot: Slot) -> Self {
-        Self(Arc::new(Mutex::new(Some(slot))))
+        Self { node: slot.node, slot: Arc::new(Mutex::new(Some(slot))) }
     }
 
     /// Returns whether the slot is still empty, and its caller has gone.
     pub(super) fn is_abandoned(&self) -> bool {
-        self.0.lock().as_ref().is_some_and(Slot::is_abandoned)
+        self.slot.lock().as_ref().is_some_and(Slot::is_abandoned)
     }
 
     /// Returns the slot, unless it has been taken.
     pub(super) fn take(&self) -> Option<Slot> {
-        self.0.lock().take()
+        self.slot.lock().take()
     }
 
     /// Like [`Slot::charge`]. A response that comes too late is dropped at once, since nothing accounts for its memory.
     fn charge(&self, answer: Outcome) -> Outcome {
-        let slot = self.0.lock();
-        slot.as_ref().map_or(Err(Fault::Timeout { node: 0 }), |slot| slot.charge(answer))
+        let slot = self.slot.lock();
+        slot.as_ref().map_or(Err(Fault::Timeout { node: self.node }), |slot| slot.charge(answer))
     }
 
     /// Delivers a successful response, unless another was faster.
@@ -511,6 +522,8 @@ impl Waiter {
 mod tests {
     use std::assert_matches;
 
+    use kv_types::Revision;
+
     use super::*;
 
     fn block_on<F: Future>(future: F) -> F::Output {
@@ -519,37 +532,37 @@ mod tests {
         runtime.block_on(future)
     }
 
-    fn written(revision: u64) -> Outcome {
+    fn written(revision: Revision) -> Outcome {
         Ok(Response::Written { revision, previous: None }.into())
     }
 
     #[test]
     fn dropped_slot_yields_unknown_outcome() {
-        let batch = Batch::new(3, 3);
+        let batch = Batch::new(NodeId::new(3).unwrap(), 3);
         let slots: Vec<Slot> = (0..3).map(|index| batch.slot(index)).collect();
         #[expect(clippy::disallowed_methods, reason = "it races a real thread")]
         let filler = std::thread::spawn(move || {
             for (index, slot) in slots.into_iter().enumerate() {
                 match index {
                     1 => drop(slot),
-                    _ => slot.fill(written(index as u64)),
+                    _ => slot.fill(written(Revision(index as u64))),
                 }
             }
         });
         let answers = block_on(batch.wait_until(Instant::now() + Duration::from_secs(60)));
         filler.join().expect("no panic");
-        assert_eq!(answers[0], Some(written(0)));
-        assert_matches!(answers[1], Some(Err(Fault::OutcomeUnknown { node: 3, .. })));
-        assert_eq!(answers[2], Some(written(2)));
+        assert_eq!(answers[0], Some(written(Revision::ZERO)));
+        assert_matches!(answers[1], Some(Err(Fault::OutcomeUnknown { node, .. })) if node.get() == 3);
+        assert_eq!(answers[2], Some(written(Revision(2))));
     }
 
     #[test]
     fn late_response_is_ignored() {
-        let batch = Batch::new(3, 2);
-        batch.slot(0).fill(written(1));
+        let batch = Batch::new(NodeId::new(3).unwrap(), 2);
+        batch.slot(0).fill(written(Revision(1)));
         let late = batch.slot(1);
         let answers = block_on(batch.wait_until(Instant::now()));
-        assert_eq!(answers, [Some(written(1)), None]);
-        late.fill(written(2));
+        assert_eq!(answers, [Some(written(Revision(1))), None]);
+        late.fill(written(Revision(2)));
     }
 }

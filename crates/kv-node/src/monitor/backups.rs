@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kv_state::{access::Rules, command};
 use kv_telemetry::metrics::families::{Each, Families, label};
-use kv_types::{BackupChange, BackupMode, BackupStatus};
+use kv_types::{BackupChange, BackupMode, BackupStatus, Revision};
 use tokio::time::Instant;
 
 use crate::{auth::Principal, base::events::EventKind, monitor::Monitor};
@@ -16,8 +16,8 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Monitor {
     /// Proposes to give up the holds at or below a position. Any node may, since only it knows its own disk.
-    pub(super) fn release_holds(&self, upto: u64) {
-        tracing::warn!(target: LOG_TARGET, position = upto, "giving up the history that a backup holds");
+    pub(super) fn release_holds(&self, upto: Revision) {
+        tracing::warn!(target: LOG_TARGET, position = upto.0, "giving up the history that a backup holds");
         let text = format!("giving up the history that a backup holds after revision {upto}");
         self.local.events.add(EventKind::History, &text);
         let auth = self.auth.context(Principal::Superuser, Rules::Native);

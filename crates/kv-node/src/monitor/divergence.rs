@@ -92,7 +92,7 @@ impl StateChecker {
 
     fn transfer_leadership(&self) {
         let node = self.local.node();
-        let request = AdminRequest::TransferLeader { from: Some(node), to: None };
+        let request = AdminRequest::TransferLeader { from: Some(node.get()), to: None };
         let deadline = Instant::now() + PROPOSAL_TIMEOUT;
         self.dispatcher.dispatch([Job::Admin(request, Caller::NODE)].into_iter(), deadline, None);
     }

@@ -119,8 +119,8 @@ pub(super) fn export(monitor: &Monitor, status: &ReplicaStatus, families: &mut F
 fn export_debugging(monitor: &Monitor, families: &mut Families) {
     let (metrics, applied) = (&monitor.telemetry.metrics, monitor.gate.applied());
     for (name, value) in [
-        ("etcd_debugging_mvcc_current_revision", applied.revision),
-        ("etcd_debugging_mvcc_compact_revision", applied.oldest_revision),
+        ("etcd_debugging_mvcc_current_revision", applied.revision.0),
+        ("etcd_debugging_mvcc_compact_revision", applied.oldest_revision.0),
         ("etcd_debugging_mvcc_watch_stream_total", metrics.etcd.watch_streams.get()),
         ("etcd_debugging_mvcc_watcher_total", metrics.etcd.watches.get()),
         ("etcd_debugging_mvcc_db_total_size_in_bytes", db_size(monitor.capacity.usage())),

@@ -287,7 +287,7 @@ impl Exposition {
             metrics.apply.counts(),
         );
 
-        families.gauge("kv_revision", "Revision of the data.", status.applied.revision);
+        families.gauge("kv_revision", "Revision of the data.", status.applied.revision.0);
         let uptime = Duration::from_micros(self.monitor.local.clock.now().0);
         families.gauge(
             "kv_data_age_seconds",
@@ -297,7 +297,7 @@ impl Exposition {
         families.gauge(
             "kv_oldest_revision",
             "Oldest revision that can be read.",
-            status.applied.oldest_revision,
+            status.applied.oldest_revision.0,
         );
         if let Some(backup) = kv_types::from_unix_ms(status.applied.backup_unix_ms) {
             let help = "Age of the state in the latest backup; absent before the first one.";

@@ -28,7 +28,7 @@ pub(crate) async fn revoke_holds(monitor: Arc<Monitor>) {
         for terms in by_client.into_values() {
             let (node, holder) = (monitor.local.node(), monitor.describe_hold(terms));
             let cause = if is_short { "space is short" } else { "it has expired" };
-            tracing::info!(target: LOG_TARGET, node, holder, cause, "revoked a hold on compacted history");
+            tracing::info!(target: LOG_TARGET, node = node.get(), holder, cause, "revoked a hold on compacted history");
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::monitor::{Monitor, description::describe, summary::NodeSummary};
 
 /// Returns the status of `node`, which may be this one.
 pub async fn inspect(monitor: &Monitor, node: u64) -> Inspection {
-    if node == monitor.local.node() {
+    if node == monitor.local.node().get() {
         return inspect_self(monitor).await;
     }
     let peer = NodeId::new(node).and_then(|id| monitor.cluster.current().peer(id).cloned());

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_types::{Consistency, KeyRange, Projection, RangeRequest, Response};
+use kv_types::{Consistency, KeyRange, Projection, RangeRequest, Response, Revision};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
@@ -22,13 +22,13 @@ pub(super) struct KeyCount(Arc<Mutex<Last>>);
 #[derive(Debug, Default)]
 struct Last {
     /// The revision and its number of keys, unless the scan has failed.
-    counted: Option<(u64, u64)>,
+    counted: Option<(Revision, u64)>,
     paused_until: Option<Instant>,
 }
 
 impl Last {
     /// Returns whether a scan is due, and if so holds off any other.
-    fn claim(&mut self, revision: u64, now: Instant) -> bool {
+    fn claim(&mut self, revision: Revision, now: Instant) -> bool {
         let is_due = self.counted.is_none_or(|(at, _keys)| at != revision)
             && self.paused_until.is_none_or(|until| until <= now);
         if is_due {
@@ -44,7 +44,7 @@ impl KeyCount {
     }
 
     /// Counts the keys again, if the store has reached another `revision` and the pause is over.
-    pub(super) async fn refresh(&self, dispatcher: &Arc<Dispatcher>, revision: u64) {
+    pub(super) async fn refresh(&self, dispatcher: &Arc<Dispatcher>, revision: Revision) {
         let begun = Instant::now();
         if !self.0.lock().claim(revision, begun) {
             return;
@@ -78,10 +78,10 @@ mod tests {
     fn scan_needs_a_change_and_a_finished_pause() {
         let now = Instant::now();
         let later = now + Duration::from_secs(1);
-        let mut last = Last { counted: Some((7, 3)), paused_until: Some(later) };
-        assert!(!last.claim(8, now), "it is paused");
-        assert!(!last.claim(7, later), "nothing has changed");
-        assert!(last.claim(8, later));
-        assert!(!last.claim(9, later), "a scan is running");
+        let mut last = Last { counted: Some((Revision(7), 3)), paused_until: Some(later) };
+        assert!(!last.claim(Revision(8), now), "it is paused");
+        assert!(!last.claim(Revision(7), later), "nothing has changed");
+        assert!(last.claim(Revision(8), later));
+        assert!(!last.claim(Revision(9), later), "a scan is running");
     }
 }

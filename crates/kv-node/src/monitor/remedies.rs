@@ -8,6 +8,7 @@ use std::{sync::Arc, time::Duration};
 use kv_replica::{RESUME_PERCENT, Usage};
 use kv_state::{access::Rules, command};
 use kv_telemetry::holds::Holds;
+use kv_types::Revision;
 use tokio::{
     sync::Mutex,
     time::{Instant, sleep},
@@ -32,14 +33,14 @@ enum Remedy {
     /// Compacts ahead of the schedule, because of the named shortage.
     Compact(&'static str),
     /// Gives up the holds of backups up to a position.
-    Release(u64),
+    Release(Revision),
 }
 
 /// A remedy, the history that it discards, and the bytes that justify it.
 #[derive(Clone, Copy, Debug)]
 struct Candidate {
     remedy: Remedy,
-    revisions: (u64, u64),
+    revisions: (Revision, Revision),
     bytes_min: u64,
 }
 
@@ -66,7 +67,7 @@ impl Remedies {
         ];
         let compactions = compactions.into_iter().filter_map(|(to, bytes_min, releases, cause)| {
             // Compacting what a backup holds frees nothing, unless the hold is given up next.
-            let to = to?.min(holds.kept_from().filter(|_| !releases).unwrap_or(u64::MAX));
+            let to = to?.min(holds.kept_from().filter(|_| !releases).unwrap_or(Revision::MAX));
             let remedy = Remedy::Compact(cause);
             (to > oldest).then_some(Candidate { remedy, revisions: (oldest, to), bytes_min })
         });
@@ -120,7 +121,7 @@ fn start(turn: &Arc<Mutex<()>>, monitor: &Arc<Monitor>, candidates: Vec<Candidat
 
 impl Monitor {
     /// Measures the history between two revisions. History that cannot be read counts as nothing, and so is kept.
-    async fn history_bytes(&self, revisions: (u64, u64)) -> u64 {
+    async fn history_bytes(&self, revisions: (Revision, Revision)) -> u64 {
         let (state, lifecycle) = (self.state.clone(), Arc::clone(&self.local.lifecycle));
         let measure = move || state.history_bytes(revisions, || lifecycle.is_stopping());
         kv_runtime::spawn_blocking(measure).await.ok().and_then(Result::ok).unwrap_or(0)

@@ -77,7 +77,7 @@ impl Monitor {
             StorageState::Ok | StorageState::Stalled => None,
         };
         let mut alarms = self.auth.live.now().alarms().clone();
-        alarms.extend(own.map(|kind| ClusterAlarm { member: self.local.node(), kind }));
+        alarms.extend(own.map(|kind| ClusterAlarm { member: self.local.node().get(), kind }));
         alarms
     }
 
@@ -155,7 +155,7 @@ impl Monitor {
             alarms.push(format!("{dropped} batches of peers were dropped: the queue was full"));
         }
         NodeStatus {
-            id: self.local.node(),
+            id: self.local.node().get(),
             cluster_id: format!("{:032x}", replica.cluster_id),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             role,

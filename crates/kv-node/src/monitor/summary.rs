@@ -4,7 +4,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use kv_state::level::RELEASE;
 use kv_telemetry::{alarms::Alarm, rates::Rates, slow_requests::SlowRequest};
-use kv_types::{NodeDescription, NodeStatus, Role, StorageState, health::Member};
+use kv_types::{NodeDescription, NodeStatus, Revision, Role, StorageState, health::Member};
 use serde::{Deserialize, Serialize};
 
 use crate::monitor::Monitor;
@@ -30,7 +30,7 @@ pub struct NodeSummary {
     /// Whether the node is ready to take over from a leader with a lower priority.
     pub is_contender: bool,
     /// The applied revision.
-    pub revision: u64,
+    pub revision: Revision,
     /// An upper bound on the age of its data in milliseconds, unless no leader has confirmed that data since the start.
     pub data_age_ms: Option<u64>,
     /// The index of the last log entry.

@@ -29,7 +29,7 @@ pub async fn survey(
 /// # Errors
 /// The reason why it has not responded.
 pub async fn ask(monitor: &Arc<Monitor>, node: u64, query: NodeQuery) -> Result<NodeReply, String> {
-    if node == monitor.local.node() {
+    if node == monitor.local.node().get() {
         return Ok(respond(monitor, query).await);
     }
     let peer = NodeId::new(node).and_then(|id| monitor.cluster.current().peer(id).cloned());

@@ -159,7 +159,7 @@ impl ForwardService {
     ) -> Vec<Outcome> {
         let (id, deadline) =
             (self.local.id, Instant::now() + Duration::from_millis(timeout_ms.into()));
-        let batch = Batch::charged(id.get(), iter::repeat_n(self.payer(), jobs.len()));
+        let batch = Batch::charged(id, iter::repeat_n(self.payer(), jobs.len()));
         let batch = self.dispatcher.dispatch_to(batch, jobs, deadline, Some(id));
         let (results, mut total) = (batch.wait_until(deadline).await, 0);
         let bytes_max = self.limit_for(&results).await;
@@ -169,7 +169,7 @@ impl ForwardService {
             let bytes = total_bytes(response);
             if total > 0
                 && total + bytes > bytes_max
-                && let Some(withheld) = withhold(id.get(), response)
+                && let Some(withheld) = withhold(id, response)
             {
                 return Ok(Success::Withheld(withheld));
             }

@@ -19,9 +19,9 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use kv_runtime::invariant;
 use kv_state::{StateReader, access::Access, jobs::Applied};
-use kv_types::Overload;
+use kv_types::{Overload, Revision};
 use parking_lot::Mutex;
-use raft_core::LogIndex;
+use raft_core::{LogIndex, NodeId};
 use tokio::time::Instant;
 
 use crate::{
@@ -33,7 +33,7 @@ use crate::{
 /// Holds reads back until the state they need is applied.
 #[derive(Debug)]
 pub struct ReadGate {
-    node: u64,
+    node: NodeId,
     /// The maximum number of requests in the wait lists.
     waiting_max: usize,
     waiting: Mutex<Waiting>,
@@ -48,7 +48,7 @@ struct Waiting {
     /// The users and roles at `applied`. The live ones are published before the data, and so may be ahead.
     access: Arc<Access>,
     for_index: BTreeMap<LogIndex, Vec<ReadJob>>,
-    for_revision: BTreeMap<u64, Vec<ReadJob>>,
+    for_revision: BTreeMap<Revision, Vec<ReadJob>>,
     /// The number of requests in both lists.
     count: usize,
 }
@@ -56,7 +56,7 @@ struct Waiting {
 impl ReadGate {
     /// Creates a gate at position `applied`.
     pub(crate) fn new(
-        node: u64,
+        node: NodeId,
         waiting_max: usize,
         applied: Applied,
         state: Option<StateReader>,
@@ -84,7 +84,7 @@ impl ReadGate {
     }
 
     /// Serves `job` once `revision` is applied here.
-    pub(crate) fn when_at_revision(&self, revision: u64, job: ReadJob) {
+    pub(crate) fn when_at_revision(&self, revision: Revision, job: ReadJob) {
         let mut waiting = self.waiting.lock();
         if waiting.applied.revision >= revision {
             drop(waiting);
@@ -240,7 +240,13 @@ mod tests {
     };
 
     fn gate(waiting_max: usize) -> ReadGate {
-        ReadGate::new(1, waiting_max, applied(5, 50), None, ReadQueues::new(1, 1))
+        ReadGate::new(
+            NodeId::new(1).unwrap(),
+            waiting_max,
+            applied(5, Revision(50)),
+            None,
+            ReadQueues::new(NodeId::new(1).unwrap(), 1),
+        )
     }
 
     fn job(deadline: Instant) -> ReadJob {
@@ -249,19 +255,19 @@ mod tests {
             revision: None,
             consistency: Consistency::Linearizable,
         };
-        job_of(&Batch::new(1, 1), ReadRequest::Get(get), deadline)
+        job_of(&Batch::new(NodeId::new(1).unwrap(), 1), ReadRequest::Get(get), deadline)
     }
 
     fn job_of(batch: &Arc<Batch>, request: ReadRequest, deadline: Instant) -> ReadJob {
         let auth = Arc::new(AuthContext::new(
-            1,
+            NodeId::new(1).unwrap(),
             &kv_state::access::LiveAccess::default(),
             Principal::Superuser,
         ));
         ReadJob::new(Arc::clone(batch), vec![Read { index: 0, request, auth }], deadline)
     }
 
-    fn applied(index: u64, revision: u64) -> Applied {
+    fn applied(index: u64, revision: Revision) -> Applied {
         Applied { index: LogIndex(index), revision, ..Applied::default() }
     }
 
@@ -276,21 +282,21 @@ mod tests {
         gate.when_applied(LogIndex(5), job(soon()));
         assert_eq!(jobs.len(), 1, "applied already");
         gate.when_applied(LogIndex(6), job(soon()));
-        gate.when_at_revision(52, job(soon()));
-        gate.publish(applied(5, 50));
+        gate.when_at_revision(Revision(52), job(soon()));
+        gate.publish(applied(5, Revision(50)));
         assert_eq!(jobs.len(), 1, "nothing new");
-        gate.publish(applied(6, 51));
+        gate.publish(applied(6, Revision(51)));
         assert_eq!(jobs.len(), 2, "the index is there, the revision is not");
-        gate.publish(applied(7, 52));
+        gate.publish(applied(7, Revision(52)));
         assert_eq!(jobs.len(), 3);
     }
 
     #[tokio::test]
     async fn barrier_waits_for_its_index_but_needs_no_reader() {
-        let (gate, batch) = (gate(10), Batch::new(1, 1));
+        let (gate, batch) = (gate(10), Batch::new(NodeId::new(1).unwrap(), 1));
         gate.when_applied(LogIndex(6), job_of(&batch, ReadRequest::Barrier, soon()));
         assert_eq!(gate.waiting_reads(), 1);
-        gate.publish(applied(6, 50));
+        gate.publish(applied(6, Revision(50)));
         assert_eq!((gate.waiting_reads(), gate.queues.len()), (0, 0));
         assert_eq!(batch.wait_until(soon()).await, [Some(Ok(CAUGHT_UP.into()))]);
     }
@@ -299,9 +305,9 @@ mod tests {
     fn full_wait_list_evicts_expired_reads() {
         let gate = gate(2);
         let late = Instant::now();
-        gate.when_at_revision(u64::MAX, job(late));
-        gate.when_at_revision(u64::MAX, job(late));
-        gate.when_at_revision(99, job(soon()));
+        gate.when_at_revision(Revision::MAX, job(late));
+        gate.when_at_revision(Revision::MAX, job(late));
+        gate.when_at_revision(Revision(99), job(soon()));
         gate.when_applied(LogIndex(9), job(soon()));
         assert_eq!(gate.waiting_reads(), 2, "the late ones are gone");
         gate.when_applied(LogIndex(9), job(soon()));

@@ -10,6 +10,7 @@
 use crossbeam_channel::{Receiver, Sender, TrySendError};
 use kv_types::{Fault, Overload};
 use parking_lot::RwLock;
+use raft_core::NodeId;
 
 use crate::{
     base::fair_queue::{FairQueue, Shed},
@@ -24,7 +25,7 @@ const LONG_WAITING_MAX: usize = 256;
 /// The queues of the reader threads.
 #[derive(Debug)]
 pub(crate) struct ReadQueues {
-    node: u64,
+    node: NodeId,
     /// `None` once the node stops.
     lookup_sender: RwLock<Option<Sender<ReadJob>>>,
     pub(super) lookups: Receiver<ReadJob>,
@@ -34,7 +35,7 @@ pub(crate) struct ReadQueues {
 
 impl ReadQueues {
     /// Creates the queues for `threads` threads of lookups, and as many of scans.
-    pub(crate) fn new(node: u64, threads: usize) -> Self {
+    pub(crate) fn new(node: NodeId, threads: usize) -> Self {
         let (sender, lookups) = crossbeam_channel::bounded(WAITING_MAX);
         Self {
             node,

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use kv_state::{LeaseView, ResponseAccount, StateReader, answer_bytes, read_on_account};
 use kv_telemetry::Telemetry;
 use kv_types::{AdminResponse, Fault, Growing, Listed, Outcome, Overload, Response};
+use raft_core::NodeId;
 use tokio::time::Instant;
 
 use crate::{
@@ -23,7 +24,7 @@ const SLICE: Duration = Duration::from_millis(20);
 /// One of the threads that serve reads.
 #[derive(Clone)]
 pub(crate) struct Reader {
-    pub(crate) node: u64,
+    pub(crate) node: NodeId,
     pub(crate) state: StateReader,
     pub(crate) cluster: Arc<ClusterHandle>,
     pub(crate) telemetry: Arc<Telemetry>,

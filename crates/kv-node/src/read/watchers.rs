@@ -20,7 +20,7 @@ use std::{
 use kv_replica::pipeline::{Offer, WaitList, WatchId, Woken, is_compacted};
 use kv_runtime::{invariant, spawn_blocking, thread::preemption_point};
 use kv_state::{HistoryPin, StateReader, jobs::Applied};
-use kv_types::KeyRange;
+use kv_types::{KeyRange, Revision};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
@@ -81,7 +81,7 @@ impl WatchInbox {
     fn push(
         &self,
         (key, id): (i64, WatchId),
-        unchanged_until: u64,
+        unchanged_until: Revision,
         holds: &Arc<HistoryHolds>,
         pin: &HistoryPin,
     ) {
@@ -101,8 +101,8 @@ impl WatchInbox {
 /// The input of the next pass of [`Watchers::run`].
 #[derive(Debug)]
 struct Published {
-    revision: u64,
-    oldest: u64,
+    revision: Revision,
+    oldest: Revision,
     /// The history since the latest pass.
     pin: Option<HistoryPin>,
     /// The history of that pass, while it runs.
@@ -115,7 +115,7 @@ struct Published {
 #[derive(Debug)]
 pub struct Wakeup {
     /// Its ranges have not changed up to this revision.
-    pub unchanged_until: u64,
+    pub unchanged_until: Revision,
     /// Keeps the later events readable if they did not fit in the cache and have been compacted already.
     pub hold: Hold,
 }
@@ -153,7 +153,7 @@ impl Watchers {
 
     /// Adds a watch, which must look for changes before it [waits](Self::resume). It is also woken when a compaction passes
     /// `client_after`.
-    pub fn register(&self, ranges: Arc<[KeyRange]>, client_after: Option<u64>) -> WatchId {
+    pub fn register(&self, ranges: Arc<[KeyRange]>, client_after: Option<Revision>) -> WatchId {
         self.count.fetch_add(1, Ordering::SeqCst);
         self.waiting.lock().register(ranges, client_after)
     }
@@ -169,7 +169,7 @@ impl Watchers {
         &self,
         inbox: &Arc<WatchInbox>,
         watches: &[(i64, WatchId)],
-        revision: u64,
+        revision: Revision,
     ) -> bool {
         let mut waiting = self.list();
         let is_admitted = waiting.admits(revision);
@@ -185,17 +185,17 @@ impl Watchers {
     }
 
     /// Returns the revision up to which all affected watches have been woken.
-    pub fn dispatched(&self) -> u64 {
+    pub fn dispatched(&self) -> Revision {
         self.list().revision()
     }
 
     /// Returns the newest published revision.
-    pub fn revision(&self) -> u64 {
+    pub fn revision(&self) -> Revision {
         self.published.lock().revision
     }
 
     /// Returns whether a client at this position could not resume on another node.
-    pub fn is_compacted(&self, after: u64) -> bool {
+    pub fn is_compacted(&self, after: Revision) -> bool {
         is_compacted(after, self.published.lock().oldest)
     }
 
@@ -238,7 +238,7 @@ impl Watchers {
     }
 
     /// Returns the revision after which the pass begins, and the compaction revision at its end.
-    fn begin_pass(&self) -> (u64, u64) {
+    fn begin_pass(&self) -> (Revision, Revision) {
         let (mut list, mut published) = (self.waiting.lock(), self.published.lock());
         published.pass_pin = published.pin.take();
         (list.begin_pass(published.revision), published.oldest)
@@ -254,7 +254,7 @@ impl Watchers {
     }
 
     /// Reads the keys of the changes from history, which spares each idle watch a read of its own.
-    fn offer_stored(&self, after: u64) -> Offer {
+    fn offer_stored(&self, after: Revision) -> Offer {
         let visited = self.state.visit_stored_changes(after, Some(&self.pin()), |changes| {
             self.wake(|list| list.offer_stored(changes));
             preemption_point();

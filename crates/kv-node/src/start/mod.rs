@@ -236,7 +236,7 @@ impl Node {
         let rate_limiter = Arc::new(RateLimiter::new(config.storage.snapshot_bytes_a_second));
         let metrics = Arc::clone(&parts.telemetry.metrics);
         let snapshots = SnapshotServer {
-            node: config.node_id.get(),
+            node: config.node_id,
             metrics,
             inbox,
             rate_limiter: Arc::clone(&rate_limiter),

@@ -60,7 +60,7 @@ impl Takeovers {
         voters: Vec<u64>,
         leases: Leases,
     ) -> Result<TakeoverResponse, Obstacle> {
-        if source == self.local.node() {
+        if source == self.local.node().get() {
             self.found(&voters, leases).await?;
         } else {
             let query = match leases {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use kv_state::command::{self, Operation, STAMP_BYTES};
+use kv_types::LeaseId;
 use raft_core::{Body, Entry, LogIndex, LogPos};
 
 /// The most leases that one entry expires. Applying it takes a few milliseconds.
@@ -27,9 +28,9 @@ pub(crate) enum LeaseChange {
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     /// Changes by lease, then by position in the log.
-    changes: BTreeMap<(u64, LogIndex), LeaseChange>,
+    changes: BTreeMap<(LeaseId, LogIndex), LeaseChange>,
     /// The keys of `changes` in log order.
-    order: VecDeque<(u64, LogIndex)>,
+    order: VecDeque<(LeaseId, LogIndex)>,
     /// Changes up to this index are unknown until they are applied.
     untracked: Option<LogIndex>,
     /// The last unapplied entry that expires [`EXPIRIES_MAX`] leases.
@@ -51,7 +52,7 @@ impl Backlog {
             if command::changes_leases(body) {
                 self.track(entry.pos, body.clone());
             } else if body.get(STAMP_BYTES..).is_some_and(command::creates_leases) {
-                self.insert(entry.pos.index, vec![entry.pos.index.0], LeaseChange::Grant);
+                self.insert(entry.pos.index, vec![LeaseId(entry.pos.index.0)], LeaseChange::Grant);
             }
         }
     }
@@ -61,7 +62,7 @@ impl Backlog {
         // The state machine reports a malformed command.
         let Ok((stamp_ms, command)) = command::decode_stamped(body) else { return };
         let (leases, change) = match command.operation {
-            Operation::GrantLease { .. } => (vec![index.0], LeaseChange::Grant),
+            Operation::GrantLease { .. } => (vec![LeaseId(index.0)], LeaseChange::Grant),
             Operation::GrantLeaseAs { lease, .. } => (vec![lease], LeaseChange::Grant),
             Operation::RevokeLease { lease } => (vec![lease], LeaseChange::Revoke { index }),
             Operation::EndLeases { leases } => (leases, LeaseChange::Expire { index }),
@@ -74,7 +75,7 @@ impl Backlog {
         self.insert(index, leases, change);
     }
 
-    fn insert(&mut self, index: LogIndex, leases: Vec<u64>, change: LeaseChange) {
+    fn insert(&mut self, index: LogIndex, leases: Vec<LeaseId>, change: LeaseChange) {
         for lease in leases {
             self.changes.insert((lease, index), change);
             self.order.push_back((lease, index));
@@ -144,18 +145,18 @@ impl Backlog {
     }
 
     /// Returns the unapplied changes of `lease` in log order.
-    pub(crate) fn changes(&self, lease: u64) -> impl Iterator<Item = LeaseChange> {
+    pub(crate) fn changes(&self, lease: LeaseId) -> impl Iterator<Item = LeaseChange> {
         let all = (lease, LogIndex(0))..=(lease, LogIndex(u64::MAX));
         self.changes.range(all).map(|(_key, change)| *change)
     }
 
     /// Returns whether an unapplied entry grants `lease`.
-    pub(crate) fn grants(&self, lease: u64) -> bool {
+    pub(crate) fn grants(&self, lease: LeaseId) -> bool {
         self.changes(lease).any(|it| it == LeaseChange::Grant)
     }
 
     /// Returns the index of the unapplied expiry of `lease`.
-    pub(crate) fn expiry(&self, lease: u64) -> Option<LogIndex> {
+    pub(crate) fn expiry(&self, lease: LeaseId) -> Option<LogIndex> {
         self.changes(lease).find_map(|change| match change {
             LeaseChange::Expire { index } => Some(index),
             LeaseChange::Grant | LeaseChange::Revoke { .. } | LeaseChange::Extend { .. } => None,
@@ -163,7 +164,7 @@ impl Backlog {
     }
 
     /// Returns whether the id of an applied lease may belong to another lease at the end of the log.
-    pub(crate) fn may_replace(&self, lease: u64) -> bool {
+    pub(crate) fn may_replace(&self, lease: LeaseId) -> bool {
         let ends = |it: &_| matches!(it, LeaseChange::Revoke { .. } | LeaseChange::Expire { .. });
         !self.is_complete()
             || self.changes(lease).skip_while(|it| !ends(it)).any(|it| it == LeaseChange::Grant)
@@ -177,7 +178,7 @@ mod tests {
 
     use super::*;
 
-    fn expiry(index: u64, stamp_ms: u64, lease: u64) -> Entry {
+    fn expiry(index: u64, stamp_ms: u64, lease: LeaseId) -> Entry {
         let mut body = BytesMut::new();
         command::stamp_into(stamp_ms, &command::end_leases(&[lease]), &mut body);
         let pos = LogPos { term: Term(1), index: LogIndex(index) };
@@ -187,13 +188,17 @@ mod tests {
     #[test]
     fn truncation_reverts_changes_and_time() {
         let mut backlog = Backlog::default();
-        backlog.append(&[expiry(1, 100, 7), expiry(2, 200, 8), expiry(3, 300, 9)]);
+        backlog.append(&[
+            expiry(1, 100, LeaseId(7)),
+            expiry(2, 200, LeaseId(8)),
+            expiry(3, 300, LeaseId(9)),
+        ]);
         backlog.on_committed(LogIndex(2));
         backlog.on_applied(LogIndex(1));
         assert_eq!(backlog.latest_ms(), 300);
         backlog.truncate(LogIndex(3));
         assert_eq!(backlog.latest_ms(), 200);
-        let expiring = [7, 8, 9].map(|lease| backlog.expiry(lease).is_some());
+        let expiring = [7, 8, 9].map(|lease| backlog.expiry(LeaseId(lease)).is_some());
         assert_eq!(expiring, [false, true, false]);
     }
 
@@ -202,8 +207,8 @@ mod tests {
         let mut backlog = Backlog::default();
         backlog.on_snapshot(LogIndex(9));
         backlog.on_applied(LogIndex(8));
-        assert!(backlog.may_replace(7));
+        assert!(backlog.may_replace(LeaseId(7)));
         backlog.on_applied(LogIndex(9));
-        assert!(!backlog.may_replace(7));
+        assert!(!backlog.may_replace(LeaseId(7)));
     }
 }

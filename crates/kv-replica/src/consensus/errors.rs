@@ -9,29 +9,29 @@ use crate::io::Outputs;
 
 impl<W> Consensus<W> {
     pub(super) fn overloaded(&self, cause: Overload) -> Fault {
-        Fault::Saturated { node: self.node_id.get(), cause, retry_after_ms: RETRY_AFTER_MS }
+        Fault::Saturated { node: self.node_id, cause, retry_after_ms: RETRY_AFTER_MS }
     }
 
     pub(super) fn outcome_unknown(&self) -> Fault {
         Fault::OutcomeUnknown {
-            node: self.node_id.get(),
+            node: self.node_id,
             reason: "leadership was lost before the entry was known to be committed".to_owned(),
         }
     }
 
     pub(super) fn not_leader(&self, hint: Option<NodeId>) -> Fault {
-        let node = self.node_id.get();
+        let node = self.node_id;
         let Some(hint) = hint.filter(|hint| *hint != self.node_id) else {
             return Fault::NoLeader { node };
         };
         let hint_addr = self.membership.nodes().get(&hint).map(|info| info.client_addr.clone());
         let hint_addr = hint_addr.filter(|address| !address.is_empty());
-        Fault::NotLeader { node, hint: Some(hint.get()), hint_addr }
+        Fault::NotLeader { node, hint: Some(hint), hint_addr }
     }
 
     /// Translates the rejection of a request, for which the core has the given `queue`.
     pub(super) fn rejection(&self, reject: Reject, queue: Overload) -> Fault {
-        let node = self.node_id.get();
+        let node = self.node_id;
         match reject {
             Reject::NotLeader { hint } => self.not_leader(hint),
             Reject::Overloaded => self.overloaded(queue),
@@ -80,7 +80,7 @@ impl<W> Consensus<W> {
                 self.rejected.extend(waiters.into_iter().map(|w| (w.waiter, unknown.clone())));
             }
         }
-        let unknown = Fault::Storage { node: self.node_id.get(), reason: failure.to_string() };
+        let unknown = Fault::Storage { node: self.node_id, reason: failure.to_string() };
         let mut waiting = self.proposals.take_all();
         waiting.extend(self.levels.raises.drain(..).map(|raise| raise.waiter));
         waiting.extend(self.reads.take_all());

@@ -10,6 +10,7 @@
 use std::collections::VecDeque;
 
 use kv_state::{StoredAges, jobs::Applied};
+use kv_types::Revision;
 
 use crate::config::{ChosenHistory, HistoryConfig};
 
@@ -33,9 +34,9 @@ pub(crate) struct Pressure {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Relief {
     /// The compaction revision for a short disk.
-    pub for_disk: Option<u64>,
+    pub for_disk: Option<Revision>,
     /// The compaction revision for a nearly full quota.
-    pub for_quota: Option<u64>,
+    pub for_quota: Option<Revision>,
 }
 
 /// The compaction schedule. Performs no I/O: the caller supplies progress.
@@ -44,11 +45,11 @@ pub(crate) struct HistoryPolicy {
     revisions: u64,
     time_ms: u64,
     now_ms: u64,
-    revision: u64,
+    revision: Revision,
     /// Pairs of cluster time and revision, oldest first.
-    samples: VecDeque<(u64, u64)>,
+    samples: VecDeque<(u64, Revision)>,
     /// The compaction revision, including a compaction that is only proposed.
-    oldest: u64,
+    oldest: Revision,
     chosen: ChosenHistory,
 }
 
@@ -61,7 +62,7 @@ impl HistoryPolicy {
             revisions: Some(config.revisions).filter(|it| *it != default.revisions),
             has_time: config.time != default.time,
         };
-        let (now_ms, revision, oldest) = (0, 0, 0);
+        let (now_ms, revision, oldest) = (0, Revision::ZERO, Revision::ZERO);
         let mut policy = Self { revisions, time_ms, now_ms, revision, samples, oldest, chosen };
         policy.observe(applied);
         policy
@@ -78,7 +79,7 @@ impl HistoryPolicy {
         self.now_ms = applied.cluster_time_ms;
         self.revision = applied.revision;
         self.oldest = self.oldest.max(applied.oldest_revision);
-        let is_due = |(at_ms, _revision): &(u64, u64)| {
+        let is_due = |(at_ms, _revision): &(u64, Revision)| {
             self.now_ms.saturating_sub(*at_ms) >= self.time_ms / u64::from(SAMPLES)
         };
         if self.samples.back().is_none_or(is_due) {
@@ -95,31 +96,34 @@ impl HistoryPolicy {
     }
 
     /// Returns `oldest` if compacting to it advances by at least one step.
-    fn whole_step(&self, oldest: u64) -> Option<u64> {
+    fn whole_step(&self, oldest: Revision) -> Option<Revision> {
         (oldest >= self.oldest + (self.revisions / STEPS).max(1)).then_some(oldest)
     }
 
     /// Returns the compaction revision that the revision limit allows.
-    fn by_count(&self) -> Option<u64> {
-        self.whole_step(self.revision.saturating_sub(self.revisions))
+    fn by_count(&self) -> Option<Revision> {
+        self.whole_step(self.revision - self.revisions)
     }
 
     /// Returns the compaction revision that the time limit allows. A stored time counts as old only if both the clock of the leader
     /// that logged the state and `unix_ms`, this node's own, say so.
-    fn by_time(&self, stored: &StoredAges, unix_ms: Option<u64>) -> u64 {
+    fn by_time(&self, stored: &StoredAges, unix_ms: Option<u64>) -> Revision {
         let sampled = self.samples.front().filter(|(at_ms, _revision)| self.is_old(*at_ms));
         let elapsed_ms = self.now_ms.saturating_sub(stored.cluster_time_ms);
         let now_ms = stored.unix_ms.saturating_add(elapsed_ms).min(unix_ms.unwrap_or(0));
-        let is_old = |(_, at_ms): &&(u64, u64)| now_ms.saturating_sub(*at_ms) >= self.time_ms;
+        let is_old = |(_, at_ms): &&(Revision, u64)| now_ms.saturating_sub(*at_ms) >= self.time_ms;
         let stored = stored.revisions.iter().rfind(is_old);
-        sampled.map_or(0, |it| it.1).max(stored.map_or(0, |it| it.0)).min(self.revision)
+        sampled
+            .map_or(Revision::ZERO, |it| it.1)
+            .max(stored.map_or(Revision::ZERO, |it| it.0))
+            .min(self.revision)
     }
 
     /// Returns the compaction revision to which the number of revisions may yield.
-    fn by_chosen_count(&self) -> Option<u64> {
+    fn by_chosen_count(&self) -> Option<Revision> {
         // Without a time, the default number is all that keeps any history.
         let kept = self.chosen.revisions.map(|it| it as u64).or((self.time_ms > 0).then_some(0))?;
-        let oldest = self.revision.saturating_sub(kept);
+        let oldest = self.revision - kept;
         (kept < self.revisions && oldest > self.oldest).then_some(oldest)
     }
 
@@ -129,7 +133,11 @@ impl HistoryPolicy {
     }
 
     /// Returns the revision to compact to, at most once.
-    pub(crate) fn take_due(&mut self, stored: &StoredAges, unix_ms: Option<u64>) -> Option<u64> {
+    pub(crate) fn take_due(
+        &mut self,
+        stored: &StoredAges,
+        unix_ms: Option<u64>,
+    ) -> Option<Revision> {
         self.oldest = self.whole_step(self.by_count()?.min(self.by_time(stored, unix_ms)))?;
         Some(self.oldest)
     }
@@ -167,12 +175,12 @@ mod tests {
 
     impl HistoryPolicy {
         fn due(&mut self) -> Option<u64> {
-            self.take_due(&StoredAges::default(), None)
+            self.take_due(&StoredAges::default(), None).map(|it| it.0)
         }
 
         fn relieve(&self, pressure: Pressure) -> Option<u64> {
             let relief = self.relief(pressure, &StoredAges::default(), None);
-            relief.for_disk.max(relief.for_quota)
+            relief.for_disk.max(relief.for_quota).map(|it| it.0)
         }
     }
 
@@ -180,21 +188,21 @@ mod tests {
         HistoryPolicy::new(HistoryConfig { revisions, time }, &Applied::default())
     }
 
-    fn at(cluster_time_ms: u64, revision: u64) -> Applied {
+    fn at(cluster_time_ms: u64, revision: Revision) -> Applied {
         Applied { cluster_time_ms, revision, ..Applied::default() }
     }
 
     #[test]
     fn revision_limit_compacts_in_steps() {
         let mut policy = policy(1_000, Duration::ZERO);
-        policy.observe(&at(1, 1_099));
+        policy.observe(&at(1, Revision(1_099)));
         assert_eq!((policy.is_pending(NONE), policy.due()), (false, None));
-        policy.observe(&at(1, 1_100));
+        policy.observe(&at(1, Revision(1_100)));
         assert_eq!((policy.is_pending(NONE), policy.due()), (true, Some(100)));
         assert_eq!((policy.is_pending(NONE), policy.due()), (false, None), "proposed only once");
-        policy.observe(&Applied { oldest_revision: 1_500, ..at(1, 2_550) });
+        policy.observe(&Applied { oldest_revision: Revision(1_500), ..at(1, Revision(2_550)) });
         assert_eq!(policy.due(), None, "a client has compacted further");
-        policy.observe(&at(1, 2_600));
+        policy.observe(&at(1, Revision(2_600)));
         assert_eq!(policy.due(), Some(1_600));
     }
 
@@ -203,7 +211,7 @@ mod tests {
         let mut policy = policy(1_000, Duration::from_secs(3_600));
         // A thousand revisions a minute, for two hours.
         for minute in 0..=120 {
-            policy.observe(&at(minute * 60_000, minute * 1_000));
+            policy.observe(&at(minute * 60_000, Revision(minute * 1_000)));
             let Some(oldest) = policy.due() else { continue };
             let age_ms = minute * 60_000 - oldest * 60;
             assert!(age_ms >= HOUR_MS, "{oldest} was compacted after {age_ms} ms");
@@ -212,26 +220,26 @@ mod tests {
                 "{oldest} stayed {age_ms} ms"
             );
         }
-        assert!(policy.oldest >= 58_000, "{} at the end", policy.oldest);
+        assert!(policy.oldest >= Revision(58_000), "{} at the end", policy.oldest);
         assert!(policy.samples.len() <= SAMPLES as usize + 2, "{} samples", policy.samples.len());
         // Writes almost stop. Age alone does not allow a compaction.
-        policy.observe(&at(4 * HOUR_MS, 120_100));
+        policy.observe(&at(4 * HOUR_MS, Revision(120_100)));
         assert_eq!(policy.due(), Some(119_100), "the last 1,000 revisions are kept");
-        policy.observe(&at(9 * HOUR_MS, 120_150));
+        policy.observe(&at(9 * HOUR_MS, Revision(120_150)));
         assert_eq!((policy.is_pending(NONE), policy.due()), (false, None));
     }
 
     #[test]
     fn restart_without_stored_times_delays_compaction_unless_space_is_low() {
-        let started = at(5 * HOUR_MS, 50_000);
+        let started = at(5 * HOUR_MS, Revision(50_000));
         let config = HistoryConfig { revisions: 1_000, time: Duration::from_secs(3_600) };
         let mut policy = HistoryPolicy::new(config, &started);
-        policy.observe(&at(6 * HOUR_MS - 1, 90_000));
+        policy.observe(&at(6 * HOUR_MS - 1, Revision(90_000)));
         assert_eq!((policy.is_pending(NONE), policy.due()), (true, None), "it may be a minute old");
         let mut short = HistoryPolicy::new(config, &started);
-        short.observe(&at(5 * HOUR_MS, 90_000));
+        short.observe(&at(5 * HOUR_MS, Revision(90_000)));
         assert_eq!((short.due(), short.relieve(DISK)), (None, Some(89_000)));
-        policy.observe(&at(6 * HOUR_MS, 90_000));
+        policy.observe(&at(6 * HOUR_MS, Revision(90_000)));
         assert_eq!(policy.due(), Some(50_000), "the revision at startup");
     }
 
@@ -239,23 +247,24 @@ mod tests {
     fn stored_time_counts_only_if_both_clocks_agree() {
         let config = HistoryConfig { revisions: 1_000, time: Duration::from_secs(3_600) };
         let due = |logged_hour: u64, own_hour: u64| {
-            let revisions = Vec::from_iter((1..=5).map(|hour| (hour * 10_000, hour * HOUR_MS)));
+            let revisions =
+                Vec::from_iter((1..=5).map(|hour| (Revision(hour * 10_000), hour * HOUR_MS)));
             let stored =
                 StoredAges { cluster_time_ms: 7, unix_ms: logged_hour * HOUR_MS, revisions };
-            let mut policy = HistoryPolicy::new(config, &at(7, 90_000));
+            let mut policy = HistoryPolicy::new(config, &at(7, Revision(90_000)));
             policy.take_due(&stored, Some(own_hour * HOUR_MS))
         };
-        assert_eq!([due(5, 5), due(5, 9_000), due(9_000, 5)], [Some(40_000); 3]);
+        assert_eq!([due(5, 5), due(5, 9_000), due(9_000, 5)], [Some(Revision(40_000)); 3]);
         assert_eq!(due(5, 0), None);
     }
 
     #[test]
     fn full_quota_may_override_the_default_number_of_revisions_but_not_the_time() {
         let mut policy = policy(100_000, Duration::from_secs(3_600));
-        policy.observe(&at(HOUR_MS, 200));
-        policy.observe(&at(2 * HOUR_MS - 1, 300));
+        policy.observe(&at(HOUR_MS, Revision(200)));
+        policy.observe(&at(2 * HOUR_MS - 1, Revision(300)));
         assert_eq!((policy.is_pending(QUOTA), policy.relieve(QUOTA)), (true, None));
-        policy.observe(&at(2 * HOUR_MS, 400));
+        policy.observe(&at(2 * HOUR_MS, Revision(400)));
         assert_eq!([NONE, DISK, QUOTA].map(|it| policy.relieve(it)), [None, None, Some(200)]);
         assert_eq!(policy.due(), None, "it has yet to be measured");
     }
@@ -267,8 +276,8 @@ mod tests {
         let relief = |(revisions, time), (chosen, has_time), age_ms| {
             let mut policy = policy(revisions, time);
             policy.choose(ChosenHistory { revisions: chosen, has_time });
-            policy.observe(&at(HOUR_MS / 2, 150_000));
-            policy.observe(&at(HOUR_MS / 2 + age_ms, 200_000));
+            policy.observe(&at(HOUR_MS / 2, Revision(150_000)));
+            policy.observe(&at(HOUR_MS / 2 + age_ms, Revision(200_000)));
             [QUOTA, DISK].map(|it| policy.relieve(it))
         };
         let (default, zero) = ((100_000, HOUR), Duration::ZERO);

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use bytes::Bytes;
 use kv_state::command;
-use kv_types::{AdminResponse, Fault, Overload};
-use raft_core::{LogIndex, Micros, Ticket};
+use kv_types::{AdminResponse, Fault, LeaseId, Overload};
+use raft_core::{LogIndex, Micros, NodeId, Ticket};
 
 use super::Consensus;
 use crate::consensus::leases::{LeaderView, LeaseKeeper, Promise, REVOCATION_WAIT};
@@ -14,8 +14,8 @@ use crate::consensus::leases::{LeaderView, LeaseKeeper, Promise, REVOCATION_WAIT
 #[derive(Debug)]
 pub(super) struct LeaseRequest<W> {
     /// The leases to renew, or `None` to list those with an id in `listed`.
-    pub(super) leases: Option<Vec<u64>>,
-    pub(super) listed: RangeInclusive<u64>,
+    pub(super) leases: Option<Vec<LeaseId>>,
+    pub(super) listed: RangeInclusive<LeaseId>,
     pub(super) arrived_at: Micros,
     pub(super) waiter: W,
 }
@@ -55,7 +55,7 @@ impl<W> LeaseRequests<W> {
         self.queued.drain(..).chain(submitted).chain(confirmed).map(|request| request.waiter)
     }
 
-    fn renewals_in_flight(&self) -> Vec<u64> {
+    fn renewals_in_flight(&self) -> Vec<LeaseId> {
         let confirmed = self.confirmed.iter().map(|(_index, request)| request);
         let requests = self.submitted.values().flatten().chain(confirmed);
         requests.flat_map(|request| request.leases.iter().flatten().copied()).collect()
@@ -116,7 +116,7 @@ impl<W> Consensus<W> {
         if self.lease_requests.confirmed.is_empty() {
             return;
         }
-        let (node, applied) = (self.node_id.get(), self.applied.index);
+        let (node, applied) = (self.node_id, self.applied.index);
         let confirmed = std::mem::take(&mut self.lease_requests.confirmed);
         let Some((leases, view)) = self.leader_leases() else {
             let error = self.not_leader(self.role.leader);
@@ -148,10 +148,10 @@ impl<W> Consensus<W> {
 /// A response cannot omit a lease. If only some are undecided, the request times out early, so that the caller can renew
 /// the others separately.
 fn respond_to_renewal(
-    node: u64,
+    node: NodeId,
     leases: &LeaseKeeper,
     view: &LeaderView<'_>,
-    ids: &[u64],
+    ids: &[LeaseId],
     arrival: (Micros, LogIndex),
 ) -> Option<Result<AdminResponse, Fault>> {
     let mut ttls_ms = Vec::with_capacity(ids.len());

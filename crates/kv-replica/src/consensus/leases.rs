@@ -33,7 +33,7 @@ use kv_state::{
     LeaseNews,
     lease::{bound_from, grant_index},
 };
-use kv_types::{LEASE_FENCE, LEASE_HOLD, LeaseStatus};
+use kv_types::{LEASE_FENCE, LEASE_HOLD, LeaseId, LeaseStatus};
 use raft_core::{LogIndex, Micros};
 
 use crate::consensus::{
@@ -105,7 +105,7 @@ impl Lease {
     }
 
     /// Returns the bound at the end of the log.
-    fn logged_bound_ms(&self, id: u64, backlog: &Backlog) -> Option<u64> {
+    fn logged_bound_ms(&self, id: LeaseId, backlog: &Backlog) -> Option<u64> {
         backlog.changes(id).fold(self.bound_ms, |bound_ms, change| {
             let LeaseChange::Extend { stamp_ms, .. } = change else { return bound_ms };
             Some(bound_from(stamp_ms, millis(self.ttl)))
@@ -117,7 +117,7 @@ impl Lease {
     /// A committed extension always counts. So does an uncommitted one that was logged a whole TTL before the previous
     /// bound: a successor that lacks it resumes cluster time from an earlier entry, and so has a whole TTL left.
     /// Renewals therefore need no disk.
-    fn safe_bound_ms(&self, id: u64, view: &LeaderView<'_>) -> Option<u64> {
+    fn safe_bound_ms(&self, id: LeaseId, view: &LeaderView<'_>) -> Option<u64> {
         let ttl_ms = millis(self.ttl);
         view.backlog.changes(id).fold(self.bound_ms, |bound_ms, change| {
             let LeaseChange::Extend { index, stamp_ms } = change else { return bound_ms };
@@ -131,16 +131,16 @@ impl Lease {
 /// The applied leases and, on the leader, their timers.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseKeeper {
-    leases: BTreeMap<u64, Lease>,
+    leases: BTreeMap<LeaseId, Lease>,
     is_leader: bool,
     /// The first entry with this leader's cluster time. Once it is committed, successors continue from that time.
     logged_at: Option<LogIndex>,
     /// Whether a lease with a bound has been seen.
     is_bounded: bool,
     /// The next check of each lease, which may have been renewed by then.
-    due: BTreeSet<(Micros, u64)>,
+    due: BTreeSet<(Micros, LeaseId)>,
     /// The leases whose bound is to be extended at `extend_at`.
-    to_extend: BTreeSet<u64>,
+    to_extend: BTreeSet<LeaseId>,
     extend_at: Option<Micros>,
 }
 
@@ -188,7 +188,7 @@ impl LeaseKeeper {
         }
     }
 
-    fn add(&mut self, now: Micros, id: u64, ttl_ms: u64) {
+    fn add(&mut self, now: Micros, id: LeaseId, ttl_ms: u64) {
         let ttl = Duration::from_millis(ttl_ms);
         let due_at = now.after(ttl);
         if self.is_leader {
@@ -238,7 +238,7 @@ impl LeaseKeeper {
     }
 
     /// Restarts the TTL of leases, and schedules an extension for those within two TTLs of their bound.
-    pub(crate) fn renew(&mut self, view: &LeaderView<'_>, ids: &[u64]) {
+    pub(crate) fn renew(&mut self, view: &LeaderView<'_>, ids: &[LeaseId]) {
         // An extension would take a lease past a fence that is not applied yet.
         let (fence_ms, may_extend) =
             (self.fence_ms(), view.backlog.is_complete() && !view.backlog.grants(LEASE_FENCE));
@@ -261,7 +261,7 @@ impl LeaseKeeper {
     pub(crate) fn promise(
         &self,
         view: &LeaderView<'_>,
-        id: u64,
+        id: LeaseId,
         (arrived_at, index): (Micros, LogIndex),
     ) -> Promise {
         let backlog = view.backlog;
@@ -269,7 +269,7 @@ impl LeaseKeeper {
             return Promise::NotYet;
         }
         let Some(lease) = self.leases.get(&id) else {
-            let is_granted = backlog.grants(id) || backlog.grants(grant_index(id));
+            let is_granted = backlog.grants(id) || backlog.grants(LeaseId(grant_index(id)));
             return if is_granted { Promise::Undecided } else { Promise::Ttl(0) };
         };
         if backlog.may_replace(id) {
@@ -294,8 +294,12 @@ impl LeaseKeeper {
         }
     }
 
-    pub(crate) fn list(&self, view: &LeaderView<'_>, ids: RangeInclusive<u64>) -> Vec<LeaseStatus> {
-        let status = |(id, lease): (&u64, &Lease)| LeaseStatus {
+    pub(crate) fn list(
+        &self,
+        view: &LeaderView<'_>,
+        ids: RangeInclusive<LeaseId>,
+    ) -> Vec<LeaseStatus> {
+        let status = |(id, lease): (&LeaseId, &Lease)| LeaseStatus {
             lease: *id,
             ttl_ms: millis(lease.ttl),
             left_ms: match view.backlog.expiry(*id).is_some() {
@@ -314,7 +318,11 @@ impl LeaseKeeper {
     }
 
     /// Returns the leases whose expiry must be the next lease command in the log.
-    pub(crate) fn take_expired(&mut self, view: &LeaderView<'_>, applied: LogIndex) -> Vec<u64> {
+    pub(crate) fn take_expired(
+        &mut self,
+        view: &LeaderView<'_>,
+        applied: LogIndex,
+    ) -> Vec<LeaseId> {
         let mut expired = Vec::new();
         while self.is_settled(applied)
             && !view.backlog.has_mass_expiry()
@@ -339,7 +347,7 @@ impl LeaseKeeper {
     }
 
     /// Returns the leases whose extension must be logged now.
-    pub(crate) fn take_extended(&mut self, now: Micros) -> Vec<u64> {
+    pub(crate) fn take_extended(&mut self, now: Micros) -> Vec<LeaseId> {
         if self.extend_at.is_none_or(|at| now < at) {
             return Vec::new();
         }
@@ -376,8 +384,8 @@ mod tests {
     /// Returns a leader with lease 1, whose TTL is two seconds.
     fn leader(bound_ms: u64) -> LeaseKeeper {
         let mut keeper = LeaseKeeper::default();
-        keeper.learn(second(0), LeaseNews::All(vec![(1, 2_000)]));
-        keeper.learn(second(0), LeaseNews::Bounds(vec![(1, bound_ms)]));
+        keeper.learn(second(0), LeaseNews::All(vec![(LeaseId(1), 2_000)]));
+        keeper.learn(second(0), LeaseNews::Bounds(vec![(LeaseId(1), bound_ms)]));
         keeper.lead(LEADERSHIP);
         keeper.logged(APPLIED);
         keeper
@@ -395,15 +403,23 @@ mod tests {
     #[test]
     fn a_lease_expires_one_ttl_after_its_last_renewal() {
         let (mut keeper, empty) = (leader(90_000), Backlog::default());
-        keeper.renew(&at(11, &empty), &[1, 7]);
-        let promised = [1, 7].map(|id| keeper.promise(&at(11, &empty), id, (second(11), APPLIED)));
+        keeper.renew(&at(11, &empty), &[LeaseId(1), LeaseId(7)]);
+        let promised =
+            [1, 7].map(|id| keeper.promise(&at(11, &empty), LeaseId(id), (second(11), APPLIED)));
         assert_eq!(promised, [Promise::Ttl(2_000), Promise::Ttl(0)]);
-        assert_eq!(keeper.list(&at(12, &empty), 0..=u64::MAX)[0].left_ms, 1_000);
-        assert_eq!(keeper.take_expired(&at(12, &empty), APPLIED), [0; 0]);
-        assert_eq!(keeper.take_expired(&at(13, &empty), APPLIED), [1]);
-        assert_eq!(keeper.take_expired(&at(14, &empty), APPLIED), [1], "the proposal was rejected");
-        let logged = backlog_of(&command::end_leases(&[1]), 14_000);
-        let promise = |view| keeper.promise(&view, 1, (second(14), APPLIED));
+        assert_eq!(
+            keeper.list(&at(12, &empty), LeaseId::NONE..=LeaseId(u64::MAX))[0].left_ms,
+            1_000
+        );
+        assert_eq!(keeper.take_expired(&at(12, &empty), APPLIED), []);
+        assert_eq!(keeper.take_expired(&at(13, &empty), APPLIED), [LeaseId(1)]);
+        assert_eq!(
+            keeper.take_expired(&at(14, &empty), APPLIED),
+            [LeaseId(1)],
+            "the proposal was rejected"
+        );
+        let logged = backlog_of(&command::end_leases(&[LeaseId(1)]), 14_000);
+        let promise = |view| keeper.promise(&view, LeaseId(1), (second(14), APPLIED));
         assert_eq!(promise(at(14, &logged)), Promise::Undecided, "the expiry may be lost");
         assert_eq!(
             promise(LeaderView { commit: APPLIED.next(), ..at(14, &logged) }),
@@ -418,41 +434,49 @@ mod tests {
             kv_types::WriteOperation::GrantLeaseAs { lease: LEASE_FENCE, ttl_ms: 9_000 };
         let logged =
             backlog_of(&command::encode(&kv_types::WriteRequest { tag: None, operation }), 9_000);
-        assert_eq!(keeper.promise(&at(10, &logged), 1, (second(10), APPLIED)), Promise::NotYet);
-        for (lease, granted_ms) in [(LEASE_FENCE, 9_000), (2, 9_001)] {
+        assert_eq!(
+            keeper.promise(&at(10, &logged), LeaseId(1), (second(10), APPLIED)),
+            Promise::NotYet
+        );
+        for (lease, granted_ms) in [(LEASE_FENCE, 9_000), (LeaseId(2), 9_001)] {
             keeper.learn(second(10), LeaseNews::Granted { lease, ttl_ms: 9_000 });
             keeper
                 .learn(second(10), LeaseNews::Bounds(vec![(lease, bound_from(granted_ms, 9_000))]));
         }
-        keeper.renew(&at(11, &empty), &[1, 2, LEASE_FENCE]);
-        let promised = [1, 2].map(|id| keeper.promise(&at(11, &empty), id, (second(11), APPLIED)));
+        keeper.renew(&at(11, &empty), &[LeaseId(1), LeaseId(2), LEASE_FENCE]);
+        let promised =
+            [1, 2].map(|id| keeper.promise(&at(11, &empty), LeaseId(id), (second(11), APPLIED)));
         assert_eq!(promised, [Promise::Ttl(0), Promise::Ttl(9_000)]);
-        assert_eq!((keeper.count(), keeper.list(&at(11, &empty), 0..=u64::MAX).len()), (2, 2));
-        assert_eq!(keeper.take_expired(&at(11, &empty), APPLIED), [0; 0]);
-        assert_eq!(keeper.take_expired(&at(12, &empty), APPLIED), [1]);
+        assert_eq!(
+            (keeper.count(), keeper.list(&at(11, &empty), LeaseId::NONE..=LeaseId(u64::MAX)).len()),
+            (2, 2)
+        );
+        assert_eq!(keeper.take_expired(&at(11, &empty), APPLIED), []);
+        assert_eq!(keeper.take_expired(&at(12, &empty), APPLIED), [LeaseId(1)]);
     }
 
     #[test]
     fn a_mass_expiry_is_logged_one_batch_at_a_time() {
         let (mut keeper, empty) = (leader(90_000), Backlog::default());
         for lease in 2..1_000 {
-            keeper.learn(second(10), LeaseNews::Granted { lease, ttl_ms: 1_000 });
+            keeper.learn(second(10), LeaseNews::Granted { lease: LeaseId(lease), ttl_ms: 1_000 });
         }
         let first = keeper.take_expired(&at(13, &empty), APPLIED);
         assert_eq!(first.len(), EXPIRIES_MAX);
         let mut logged = backlog_of(&command::end_leases(&first), 13_000);
         assert_eq!(keeper.deadline(APPLIED, &logged), None);
-        assert_eq!(keeper.take_expired(&at(13, &logged), APPLIED), [0; 0]);
+        assert_eq!(keeper.take_expired(&at(13, &logged), APPLIED), []);
         logged.on_applied(APPLIED.next());
         assert_eq!(keeper.take_expired(&at(13, &logged), APPLIED.next()).len(), EXPIRIES_MAX);
     }
 
     #[test]
     fn a_renewal_precedes_only_a_revocation_that_no_node_has_committed() {
-        let operation = kv_types::WriteOperation::RevokeLease { lease: 1 };
+        let operation = kv_types::WriteOperation::RevokeLease { lease: LeaseId(1) };
         let revocation = command::encode(&kv_types::WriteRequest { tag: None, operation });
         let (keeper, logged) = (leader(90_000), backlog_of(&revocation, 11_000));
-        let promise = |now, index| keeper.promise(&at(now, &logged), 1, (second(11), index));
+        let promise =
+            |now, index| keeper.promise(&at(now, &logged), LeaseId(1), (second(11), index));
         assert_eq!(promise(11, APPLIED), Promise::Undecided, "the outcome may be known soon");
         assert_eq!(promise(12, APPLIED), Promise::Ttl(2_000));
         assert_eq!(promise(12, APPLIED.next()), Promise::Undecided);
@@ -462,11 +486,11 @@ mod tests {
     fn leases_get_a_full_ttl_after_the_hold() {
         let (mut keeper, empty) = (leader(11_000), Backlog::default());
         keeper.learn(second(10), LeaseNews::Granted { lease: LEASE_HOLD, ttl_ms: 30_000 });
-        assert_eq!(keeper.take_expired(&at(20, &empty), APPLIED), [0; 0]);
+        assert_eq!(keeper.take_expired(&at(20, &empty), APPLIED), []);
         assert_eq!(keeper.take_expired(&at(40, &empty), APPLIED), [LEASE_HOLD]);
         keeper.learn(second(41), LeaseNews::Ended { lease: LEASE_HOLD });
-        assert_eq!(keeper.take_expired(&at(42, &empty), APPLIED), [0; 0]);
-        assert_eq!(keeper.take_expired(&at(43, &empty), APPLIED), [1]);
+        assert_eq!(keeper.take_expired(&at(42, &empty), APPLIED), []);
+        assert_eq!(keeper.take_expired(&at(43, &empty), APPLIED), [LeaseId(1)]);
     }
 
     #[test]
@@ -481,43 +505,49 @@ mod tests {
     #[test]
     fn a_leader_that_learns_of_bounds_late_logs_its_time_first() {
         let (mut keeper, empty) = (LeaseKeeper::default(), Backlog::default());
-        keeper.learn(second(0), LeaseNews::All(vec![(1, 2_000)]));
+        keeper.learn(second(0), LeaseNews::All(vec![(LeaseId(1), 2_000)]));
         keeper.lead(LEADERSHIP);
         assert!(!keeper.wants_time());
-        keeper.learn(second(10), LeaseNews::Bounds(vec![(1, 20_000)]));
+        keeper.learn(second(10), LeaseNews::Bounds(vec![(LeaseId(1), 20_000)]));
         assert!(keeper.wants_time());
-        assert_eq!(keeper.promise(&at(10, &empty), 1, (second(10), APPLIED)), Promise::NotYet);
-        assert_eq!(keeper.take_expired(&at(90, &empty), APPLIED), [0; 0]);
+        assert_eq!(
+            keeper.promise(&at(10, &empty), LeaseId(1), (second(10), APPLIED)),
+            Promise::NotYet
+        );
+        assert_eq!(keeper.take_expired(&at(90, &empty), APPLIED), []);
         keeper.logged(APPLIED);
-        assert_eq!(keeper.take_expired(&at(90, &empty), APPLIED), [1]);
+        assert_eq!(keeper.take_expired(&at(90, &empty), APPLIED), [LeaseId(1)]);
     }
 
     #[test]
     fn a_lease_of_release_0_1_0_gets_a_bound() {
         let mut keeper = LeaseKeeper::default();
-        keeper.learn(second(0), LeaseNews::All(vec![(1, 2_000)]));
+        keeper.learn(second(0), LeaseNews::All(vec![(LeaseId(1), 2_000)]));
         keeper.lead(LEADERSHIP);
-        assert_eq!(keeper.take_extended(LEADERSHIP.began_at), [1]);
+        assert_eq!(keeper.take_extended(LEADERSHIP.began_at), [LeaseId(1)]);
     }
 
     #[test]
     fn a_bound_is_extended_once_when_less_than_two_ttls_are_left() {
         let (mut keeper, empty) = (leader(15_000), Backlog::default());
-        keeper.renew(&at(11, &empty), &[1]);
-        assert_eq!(keeper.take_extended(second(12)), [0; 0]);
-        keeper.renew(&at(12, &empty), &[1]);
-        assert_eq!(keeper.take_extended(second(12)), [0; 0], "extensions are batched");
-        assert_eq!(keeper.take_extended(second(13)), [1]);
-        keeper.renew(&at(13, &backlog_of(&command::extend_leases(&[1]), 13_000)), &[1]);
-        assert_eq!(keeper.take_extended(second(14)), [0; 0]);
+        keeper.renew(&at(11, &empty), &[LeaseId(1)]);
+        assert_eq!(keeper.take_extended(second(12)), []);
+        keeper.renew(&at(12, &empty), &[LeaseId(1)]);
+        assert_eq!(keeper.take_extended(second(12)), [], "extensions are batched");
+        assert_eq!(keeper.take_extended(second(13)), [LeaseId(1)]);
+        keeper.renew(
+            &at(13, &backlog_of(&command::extend_leases(&[LeaseId(1)]), 13_000)),
+            &[LeaseId(1)],
+        );
+        assert_eq!(keeper.take_extended(second(14)), []);
     }
 
     #[test]
     fn an_uncommitted_extension_counts_only_if_it_was_timely() {
         let keeper = leader(15_000);
-        let promise = |view| keeper.promise(&view, 1, (second(14), APPLIED));
+        let promise = |view| keeper.promise(&view, LeaseId(1), (second(14), APPLIED));
         let [timely, late] =
-            [13_000, 13_001].map(|ms| backlog_of(&command::extend_leases(&[1]), ms));
+            [13_000, 13_001].map(|ms| backlog_of(&command::extend_leases(&[LeaseId(1)]), ms));
         assert_eq!(promise(at(14, &timely)), Promise::Ttl(2_000));
         assert_eq!(promise(at(14, &late)), Promise::Undecided);
         assert_eq!(

@@ -40,7 +40,7 @@ use kv_state::{
     jobs::{Applied, ApplyDone, ApplyJob},
     level::Level,
 };
-use kv_types::{AdminResponse, Fault, Outcome, Overload, Response};
+use kv_types::{AdminResponse, Fault, LeaseId, Outcome, Overload, Response};
 use raft_core::{
     Effects, FetchFailed, Input, LogIndex, Membership, Micros, NodeId, Raft, RoleChange,
     SnapshotMeta, Ticket,
@@ -231,7 +231,7 @@ impl<W> Consensus<W> {
             ReplicaInput::KeepAlive { leases, waiter } => {
                 self.queue_lease_request(LeaseRequest {
                     leases,
-                    listed: 0..=u64::MAX,
+                    listed: LeaseId::NONE..=LeaseId(u64::MAX),
                     arrived_at: now,
                     waiter,
                 });

@@ -79,7 +79,7 @@ impl<W> Consensus<W> {
                     levels.push((last, Some(waiter)));
                 }
                 Err(reason) => {
-                    let node = self.node_id.get();
+                    let node = self.node_id;
                     let error =
                         Fault::ChangeRefused { node, reason: reason.into(), retry_after_ms: 0 };
                     self.rejected.push((waiter, error));

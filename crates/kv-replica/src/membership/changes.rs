@@ -88,7 +88,7 @@ pub(crate) fn refusal(
         | Reject::NoQuorum
         | Reject::Halted => return None,
     };
-    Some(Fault::ChangeRefused { node: status.id.get(), reason: reason.into(), retry_after_ms })
+    Some(Fault::ChangeRefused { node: status.id, reason: reason.into(), retry_after_ms })
 }
 
 /// Returns an explanation if the healthy voters would not be a majority after `change`.

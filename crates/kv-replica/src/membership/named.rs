@@ -146,7 +146,7 @@ impl Plan {
             if let Some(other) = taken.insert(&info.peer_addr, id).filter(|other| *other != id) {
                 return Err(ChangeRefusal::PeerUrlInUse {
                     url: info.peer_addr.clone(),
-                    owner: other.get(),
+                    owner: other,
                 });
             }
         }
@@ -172,7 +172,7 @@ impl Plan {
             let planned = self.attributes.iter().find(|(_, it)| it.peer_urls.iter().any(is_it));
             if let Some(other) = self.remaining(membership).find(has_it).or(planned.map(|it| it.0))
             {
-                return Err(ChangeRefusal::PeerUrlInUse { url: url.clone(), owner: other.get() });
+                return Err(ChangeRefusal::PeerUrlInUse { url: url.clone(), owner: other });
             }
         }
         Ok(())
@@ -227,11 +227,14 @@ mod tests {
         assert_eq!(two.nodes()[&id(2)].client_addr, "");
         assert_eq!(apply(&two, &[add("https://b:1", false)]).unwrap(), two);
         let in_use = |url: &str, owner| Err(ChangeRefusal::PeerUrlInUse { url: url.into(), owner });
-        assert_eq!(apply(&two, &[add("http://a:1", true)]), in_use("http://a:1", 1));
+        assert_eq!(
+            apply(&two, &[add("http://a:1", true)]),
+            in_use("http://a:1", NodeId::new(1).unwrap())
+        );
         let too_many = Err(ChangeRefusal::TooManyLearners { limit: 1 });
         assert_eq!(apply(&two, &[add("http://c:1", false)]), too_many);
         let twice = [add("http://c:1", true), add("https://c:1", true)];
-        assert_eq!(apply(&two, &twice), in_use("https://c:1", 3));
+        assert_eq!(apply(&two, &twice), in_use("https://c:1", NodeId::new(3).unwrap()));
         let replaced =
             apply(&two, &[MemberChange::Remove { id: 2 }, add("https://b:1", true)]).unwrap();
         assert_eq!(replaced.attributes().keys().collect::<Vec<_>>(), [&id(3)]);

@@ -74,7 +74,7 @@ pub struct Retries {
 impl Retries {
     /// Decides on the result of an attempt. `None` stands for no result by the deadline.
     pub fn decide(&mut self, attempt: &Attempt<'_>, result: Option<Outcome>) -> Decision {
-        let node = attempt.node.get();
+        let node = attempt.node;
         let error = match (result, attempt.kind) {
             (Some(Ok(response)), _) => return Decision::Respond(Ok(response)),
             (Some(Err(error)), _) => error,
@@ -99,8 +99,8 @@ impl Retries {
         let should_retry = match (error, attempt.kind) {
             (Fault::NotLeader { node, hint, .. }, _) => {
                 // The dispatcher already knows the leader that this node would name.
-                let redirect = hint.filter(|hint| *node != attempt.node.get() && hint != node);
-                return Some(Decision::Retry { redirect: redirect.and_then(NodeId::new) });
+                let redirect = hint.filter(|hint| *node != attempt.node && hint != node);
+                return Some(Decision::Retry { redirect });
             }
             (Fault::NoLeader { .. }, _) => true,
             // The leader runs release 0.7.0, and this node has asked it to raise the feature level.
@@ -162,17 +162,19 @@ mod tests {
     use std::assert_matches;
 
     use kv_state::Author;
-    use kv_types::{SessionTag, WriteOperation, WriteRequest};
+    use kv_types::{LeaseId, Revision, SessionTag, WriteOperation, WriteRequest};
 
     use super::*;
 
+    const ONE: NodeId = NodeId::new(1).unwrap();
     const TAG: SessionTag = SessionTag { session: 5, sequence: 1, lowest_unacknowledged: 1 };
-    const UNKNOWN: Fault = Fault::OutcomeUnknown { node: 2, reason: String::new() };
+    const UNKNOWN: Fault =
+        Fault::OutcomeUnknown { node: NodeId::new(2).unwrap(), reason: String::new() };
     const EXPIRED: Fault = Fault::SessionExpired { session: 5 };
     const RETRY: Decision = Decision::Retry { redirect: None };
 
     fn write(tag: Option<SessionTag>) -> Bytes {
-        let operation = WriteOperation::RevokeLease { lease: 7 };
+        let operation = WriteOperation::RevokeLease { lease: LeaseId(7) };
         command::sign(
             &command::encode(&WriteRequest { tag, operation }),
             Author { user: 3, epoch: 9 },
@@ -180,7 +182,7 @@ mod tests {
     }
 
     fn attempt(command: &Bytes) -> Attempt<'_> {
-        let (node, kind) = (NodeId::new(1).unwrap(), RequestKind::Write(command));
+        let (node, kind) = (ONE, RequestKind::Write(command));
         Attempt { node, kind, server_retries: true, has_time: true }
     }
 
@@ -200,13 +202,18 @@ mod tests {
     #[test]
     fn a_lost_response_is_not_retried() {
         let reason = "what was there before is compacted".to_owned();
-        let lost = Fault::ResponseLost { node: 2, revision: 7, reason };
+        let lost =
+            Fault::ResponseLost { node: NodeId::new(2).unwrap(), revision: Revision(7), reason };
         assert_eq!(first(&attempt(&write(Some(TAG))), lost.clone()), Decision::Respond(Err(lost)));
     }
 
     #[test]
     fn a_write_waits_for_the_leader_to_reach_the_baseline() {
-        let error = Fault::Unsupported { node: 2, reason: String::new(), advice: String::new() };
+        let error = Fault::Unsupported {
+            node: NodeId::new(2).unwrap(),
+            reason: String::new(),
+            advice: String::new(),
+        };
         let command = write(None);
         assert_eq!(first(&attempt(&command), error.clone()), RETRY);
         let late = Attempt { has_time: false, ..attempt(&command) };
@@ -219,9 +226,9 @@ mod tests {
         let last = Attempt { has_time: false, ..attempt(&command) };
         assert_eq!(first(&attempt(&command), EXPIRED), Decision::NewSession);
         for (attempt, error) in [
-            (last, Fault::NoLeader { node: 1 }),
+            (last, Fault::NoLeader { node: ONE }),
             (attempt(&command), EXPIRED),
-            (attempt(&command), Fault::ShuttingDown { node: 2 }),
+            (attempt(&command), Fault::ShuttingDown { node: NodeId::new(2).unwrap() }),
         ] {
             let mut retries = Retries::default();
             assert_eq!(
@@ -231,7 +238,7 @@ mod tests {
             let decision = retries.decide(&attempt, Some(Err(error)));
             assert_matches!(
                 decision,
-                Decision::Respond(Err(Fault::OutcomeUnknown { node: 1, .. }))
+                Decision::Respond(Err(Fault::OutcomeUnknown { node: ONE, .. }))
             );
         }
     }

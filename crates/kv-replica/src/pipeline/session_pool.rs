@@ -87,7 +87,8 @@ impl SessionPool {
 
 #[cfg(test)]
 mod tests {
-    use kv_types::Response;
+    use kv_types::{Response, Revision};
+    use raft_core::NodeId;
 
     use super::*;
 
@@ -124,8 +125,10 @@ mod tests {
 
     #[test]
     fn only_a_successful_write_keeps_a_session_alive() {
-        let written = Ok(Response::Written { revision: 2, previous: None }.into());
-        for (result, is_alive) in [(written, true), (Err(Fault::NoLeader { node: 1 }), false)] {
+        let written = Ok(Response::Written { revision: Revision(2), previous: None }.into());
+        for (result, is_alive) in
+            [(written, true), (Err(Fault::NoLeader { node: NodeId::new(1).unwrap() }), false)]
+        {
             let mut pool = pool();
             let tag = pool.acquire(START).unwrap();
             pool.observe(START.after(IDLE_MAX / 2), tag, &result);

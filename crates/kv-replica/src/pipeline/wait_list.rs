@@ -15,7 +15,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use kv_state::StateReader;
-use kv_types::KeyRange;
+use kv_types::{KeyRange, Revision};
 
 use super::range_index::RangeIndex;
 
@@ -31,16 +31,16 @@ pub struct WatchId {
 #[derive(Debug)]
 pub struct WaitList<W> {
     /// The watches affected by all changes up to this revision have been woken.
-    revision: u64,
+    revision: Revision,
     /// The last revision of the latest pass. It exceeds `revision` only during that pass.
-    frontier: u64,
+    frontier: Revision,
     last_serial: u32,
     slots: Vec<Option<Entry<W>>>,
     free: Vec<u32>,
     waiting: usize,
     index: RangeIndex,
     /// The waiting long polls, by the position of their client.
-    by_position: BTreeSet<(u64, WatchId)>,
+    by_position: BTreeSet<(Revision, WatchId)>,
 }
 
 #[derive(Debug)]
@@ -48,8 +48,8 @@ struct Entry<W> {
     serial: u32,
     ranges: Arc<[KeyRange]>,
     /// The position of the client, if this is a long poll.
-    after: Option<u64>,
-    unchanged_until: u64,
+    after: Option<Revision>,
+    unchanged_until: Revision,
     waker: Option<W>,
 }
 
@@ -61,7 +61,7 @@ pub struct Woken<W> {
     /// The value that it has waited with.
     pub waker: W,
     /// Its ranges have not changed up to this revision.
-    pub unchanged_until: u64,
+    pub unchanged_until: Revision,
 }
 
 /// The changes that a pass has offered.
@@ -70,21 +70,21 @@ pub enum Offer {
     /// All, from the event cache.
     Cached,
     /// All up to this revision, from history.
-    Stored(u64),
+    Stored(Revision),
     /// Not all, because history is compacted or damaged.
     Incomplete,
 }
 
 /// Returns whether a watch at position `after` could not resume, because the next revision is compacted.
 #[must_use]
-pub const fn is_compacted(after: u64, oldest: u64) -> bool {
-    after < oldest.saturating_sub(1)
+pub fn is_compacted(after: Revision, oldest: Revision) -> bool {
+    after < oldest - 1
 }
 
 impl<W> WaitList<W> {
     /// Creates an empty list for a state at `revision`.
     #[must_use]
-    pub const fn new(revision: u64) -> Self {
+    pub const fn new(revision: Revision) -> Self {
         Self {
             revision,
             frontier: revision,
@@ -99,12 +99,12 @@ impl<W> WaitList<W> {
 
     /// Returns the revision up to which the ranges of all waiting watches are unchanged.
     #[must_use]
-    pub const fn revision(&self) -> u64 {
+    pub const fn revision(&self) -> Revision {
         self.revision
     }
 
     /// Moves the list to the revision of the state if no watch waits. A node without watches runs no passes.
-    pub fn skip_if_idle(&mut self, revision: u64) {
+    pub fn skip_if_idle(&mut self, revision: Revision) {
         if self.waiting == 0 {
             self.frontier = self.frontier.max(revision);
             self.revision = self.frontier;
@@ -114,7 +114,7 @@ impl<W> WaitList<W> {
     /// Returns whether a watch that has seen everything up to `unchanged_until` may wait. If not, a later change may have been
     /// offered already, and the watch must look for changes again.
     #[must_use]
-    pub const fn admits(&self, unchanged_until: u64) -> bool {
+    pub fn admits(&self, unchanged_until: Revision) -> bool {
         self.frontier <= unchanged_until
     }
 
@@ -122,7 +122,7 @@ impl<W> WaitList<W> {
     ///
     /// # Panics
     /// Panics beyond 2³² watches.
-    pub fn register(&mut self, ranges: Arc<[KeyRange]>, after: Option<u64>) -> WatchId {
+    pub fn register(&mut self, ranges: Arc<[KeyRange]>, after: Option<Revision>) -> WatchId {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             u32::try_from(self.slots.len() - 1).expect("the memory budget bounds the watches")
@@ -133,7 +133,7 @@ impl<W> WaitList<W> {
         self.last_serial = self.last_serial.wrapping_add(1);
         let serial = self.last_serial;
         self.slots[slot as usize] =
-            Some(Entry { serial, ranges, after, unchanged_until: 0, waker: None });
+            Some(Entry { serial, ranges, after, unchanged_until: Revision::ZERO, waker: None });
         WatchId { slot, serial }
     }
 
@@ -145,7 +145,7 @@ impl<W> WaitList<W> {
     ///
     /// # Panics
     /// Panics unless the list [`admits`](Self::admits) it.
-    pub fn resume(&mut self, id: WatchId, unchanged_until: u64, waker: W) {
+    pub fn resume(&mut self, id: WatchId, unchanged_until: Revision, waker: W) {
         assert!(
             self.admits(unchanged_until),
             "a watch at revision {unchanged_until} would miss the changes up to {}",
@@ -185,7 +185,7 @@ impl<W> WaitList<W> {
     ///
     /// # Panics
     /// Panics if the previous pass has not ended.
-    pub fn begin_pass(&mut self, revision: u64) -> u64 {
+    pub fn begin_pass(&mut self, revision: Revision) -> Revision {
         assert_eq!(self.revision, self.frontier, "passes overlap");
         self.frontier = self.frontier.max(revision);
         self.skip_if_idle(revision);
@@ -203,7 +203,7 @@ impl<W> WaitList<W> {
     }
 
     /// Offers some changes of the pass in any order, each as its key and revision. Returns the watches that they wake.
-    pub fn offer_stored(&mut self, changes: &[(Bytes, u64)]) -> Vec<Woken<W>> {
+    pub fn offer_stored(&mut self, changes: &[(Bytes, Revision)]) -> Vec<Woken<W>> {
         let mut woken = Vec::new();
         for (key, revision) in changes {
             self.wake(key, (*revision, self.revision), &mut woken);
@@ -213,7 +213,7 @@ impl<W> WaitList<W> {
 
     /// Ends the pass. Wakes the watches that must not advance over it, and the long polls whose client is behind the compaction
     /// revision `oldest`.
-    pub fn end_pass(&mut self, offer: Offer, oldest: u64) -> Vec<Woken<W>> {
+    pub fn end_pass(&mut self, offer: Offer, oldest: Revision) -> Vec<Woken<W>> {
         let mut woken = match offer {
             Offer::Cached => Vec::new(),
             // These were ahead of the node. Their positions may stem from a store that has now been restored here.
@@ -240,7 +240,7 @@ impl<W> WaitList<W> {
     fn wake(
         &mut self,
         key: &Bytes,
-        (revision, unchanged_until): (u64, u64),
+        (revision, unchanged_until): (Revision, Revision),
         woken: &mut Vec<Woken<W>>,
     ) {
         let is_due = |slot: u32| {
@@ -254,7 +254,7 @@ impl<W> WaitList<W> {
         }
     }
 
-    fn wake_compacted(&mut self, oldest: u64, woken: &mut Vec<Woken<W>>) {
+    fn wake_compacted(&mut self, oldest: Revision, woken: &mut Vec<Woken<W>>) {
         while let Some(&(after, id)) = self.by_position.first()
             && is_compacted(after, oldest)
         {
@@ -262,7 +262,7 @@ impl<W> WaitList<W> {
         }
     }
 
-    fn take(&mut self, id: WatchId, unchanged_until: u64) -> Option<Woken<W>> {
+    fn take(&mut self, id: WatchId, unchanged_until: Revision) -> Option<Woken<W>> {
         let entry = self.entry(id)?;
         let (waker, unchanged_until) =
             (entry.waker.take()?, unchanged_until.max(entry.unchanged_until));
@@ -302,39 +302,39 @@ mod tests {
 
     /// Adds a waiting long poll for the keys from `a` on.
     fn poll<W>(list: &mut WaitList<W>, after: u64, unchanged_until: u64, waker: W) -> WatchId {
-        let id = list.register([range(b"a", None)].into(), Some(after));
-        list.resume(id, unchanged_until, waker);
+        let id = list.register([range(b"a", None)].into(), Some(Revision(after)));
+        list.resume(id, Revision(unchanged_until), waker);
         id
     }
 
     #[test]
     fn a_request_is_woken_only_for_changes_that_it_has_not_seen() {
-        let mut list = WaitList::new(4);
-        assert!(!list.admits(3), "revision 4 has been dispatched");
-        assert!(list.admits(9), "its client is ahead of this node");
+        let mut list = WaitList::new(Revision(4));
+        assert!(!list.admits(Revision(3)), "revision 4 has been dispatched");
+        assert!(list.admits(Revision(9)), "its client is ahead of this node");
         let id = poll(&mut list, 9, 9, "ahead");
-        assert!(list.admits(7));
+        assert!(list.admits(Revision(7)));
         let mut woken = Vec::new();
-        list.wake(&"b".into(), (9, 8), &mut woken);
+        list.wake(&"b".into(), (Revision(9), Revision(8)), &mut woken);
         assert_eq!(woken, []);
-        list.wake(&"b".into(), (12, 11), &mut woken);
-        assert_eq!(woken, [Woken { id, waker: "ahead", unchanged_until: 11 }]);
+        list.wake(&"b".into(), (Revision(12), Revision(11)), &mut woken);
+        assert_eq!(woken, [Woken { id, waker: "ahead", unchanged_until: Revision(11) }]);
     }
 
     #[test]
     fn a_woken_poll_leaves_the_index() {
-        let mut list = WaitList::new(0);
+        let mut list = WaitList::new(Revision::ZERO);
         let id = poll(&mut list, 0, 0, ());
-        assert_eq!(list.offer_stored(&[("a".into(), 1)]).len(), 1);
+        assert_eq!(list.offer_stored(&[("a".into(), Revision(1))]).len(), 1);
         assert!(list.index.is_empty() && list.by_position.is_empty());
-        list.resume(id, 1, ());
+        list.resume(id, Revision(1), ());
         assert!(list.remove(id).is_some());
         assert!(list.index.is_empty() && list.slots.is_empty());
     }
 
     #[test]
     fn a_compaction_wakes_the_requests_behind_it_with_the_current_revision() {
-        let mut list = WaitList::new(20);
+        let mut list = WaitList::new(Revision(20));
         for after in [4, 9, 5, u64::MAX] {
             poll(&mut list, after, after.max(20), after);
         }
@@ -343,9 +343,9 @@ mod tests {
             list.wake_compacted(oldest, &mut woken);
             woken.into_iter().map(|it| (it.waker, it.unchanged_until)).collect::<Vec<_>>()
         };
-        assert_eq!(compact(5), []);
-        assert_eq!(compact(7), [(4, 20), (5, 20)]);
-        assert_eq!(compact(11), [(9, 20)]);
+        assert_eq!(compact(Revision(5)), []);
+        assert_eq!(compact(Revision(7)), [(4, Revision(20)), (5, Revision(20))]);
+        assert_eq!(compact(Revision(11)), [(9, Revision(20))]);
     }
 
     #[test]
@@ -359,13 +359,13 @@ mod tests {
             vec![range(b"b", Some(b"a"))],
             vec![range(b"\xff", None), range(b"a", Some(b"a\0"))],
         ];
-        let mut list = WaitList::new(0);
+        let mut list = WaitList::new(Revision::ZERO);
         let ids =
             Vec::from_iter(ranges.iter().map(|ranges| list.register(ranges[..].into(), None)));
         for key in [&b"a"[..], b"a\0", b"ab", b"ab\xff", b"ab\xff1", b"b", b"c", b"x", b"\xff\xff"]
         {
-            ids.iter().enumerate().for_each(|(at, id)| list.resume(*id, 0, at));
-            let woken = list.offer_stored(&[(Bytes::from_static(key), 1)]);
+            ids.iter().enumerate().for_each(|(at, id)| list.resume(*id, Revision::ZERO, at));
+            let woken = list.offer_stored(&[(Bytes::from_static(key), Revision(1))]);
             let expected = (0..ranges.len()).filter(|at| kv_state::matches(&ranges[*at], key));
             assert_eq!(
                 BTreeSet::from_iter(woken.iter().map(|it| it.waker)),
@@ -380,7 +380,7 @@ mod tests {
 
     #[test]
     fn the_id_of_a_removed_watch_does_not_name_its_successor() {
-        let mut list = WaitList::new(0);
+        let mut list = WaitList::new(Revision::ZERO);
         let [first, _other] = [(); 2].map(|()| list.register([range(b"a", None)].into(), None));
         list.remove(first);
         poll(&mut list, 0, 0, ());
@@ -394,25 +394,25 @@ mod tests {
         for seed in 0..200 {
             let mut random = SplitMix64::new(seed);
             let mut draw = |bound: u64| usize::try_from(random.next_u64() % bound).unwrap();
-            let mut list = WaitList::new(0);
+            let mut list = WaitList::new(Revision::ZERO);
             let ids = KEYS.map(|key| list.register([KeyRange::prefix(key)].into(), None));
             let (mut positions, mut is_waiting) = ([0; 3], [false; 3]);
-            let (mut history, mut pass) = (Vec::<(Bytes, u64)>::new(), None::<(Vec<_>, u64)>);
+            let (mut history, mut pass) = (Vec::<(Bytes, Revision)>::new(), None::<(Vec<_>, u64)>);
             for _ in 0..200 {
                 let (at, revision, mut woken) = (draw(3), history.len() as u64, Vec::new());
                 match (draw(6), &mut pass) {
-                    (0, _) => history.push((KEYS[at].into(), revision + 1)),
+                    (0, _) => history.push((KEYS[at].into(), Revision(revision + 1))),
                     (1, _) => woken.extend(list.interrupt(ids[at])),
                     (2 | 3, _) if !is_waiting[at] => {
                         positions[at] = revision.min(positions[at] + draw(4) as u64);
-                        list.skip_if_idle(revision);
-                        is_waiting[at] = list.admits(positions[at]);
+                        list.skip_if_idle(Revision(revision));
+                        is_waiting[at] = list.admits(Revision(positions[at]));
                         if is_waiting[at] {
-                            list.resume(ids[at], positions[at], at);
+                            list.resume(ids[at], Revision(positions[at]), at);
                         }
                     }
                     (_, None) => {
-                        let after = usize::try_from(list.begin_pass(revision)).unwrap();
+                        let after = usize::try_from(list.begin_pass(Revision(revision)).0).unwrap();
                         let mut changes = history[after..].to_vec();
                         changes.sort();
                         pass = Some((changes, revision));
@@ -420,17 +420,18 @@ mod tests {
                     (_, Some((changes, upto))) => match changes.pop() {
                         Some(change) if draw(10) > 0 => woken = list.offer_stored(&[change]),
                         lost => {
-                            let offer = lost.map_or(Offer::Stored(*upto), |_| Offer::Incomplete);
-                            (woken, pass) = (list.end_pass(offer, 0), None);
+                            let offer =
+                                lost.map_or(Offer::Stored(Revision(*upto)), |_| Offer::Incomplete);
+                            (woken, pass) = (list.end_pass(offer, Revision::ZERO), None);
                         }
                     },
                 }
                 for Woken { waker: at, unchanged_until, .. } in woken {
-                    let passed = positions[at] + 1..=unchanged_until;
+                    let passed = positions[at] + 1..=unchanged_until.0;
                     let missed =
-                        history.iter().find(|it| it.0 == KEYS[at] && passed.contains(&it.1));
+                        history.iter().find(|it| it.0 == KEYS[at] && passed.contains(&it.1.0));
                     assert_eq!(missed, None, "seed {seed}");
-                    (positions[at], is_waiting[at]) = (unchanged_until, false);
+                    (positions[at], is_waiting[at]) = (unchanged_until.0, false);
                 }
             }
         }

@@ -1,7 +1,7 @@
 //! [`Donors`]: sends each request of one round to the members in turn, until one can serve it.
 
 use bytes::Bytes;
-use kv_types::{KeyVersion, RepairRequest, RepairResponse};
+use kv_types::{KeyVersion, RepairRequest, RepairResponse, Revision};
 use lsm_store::{
     PartitionId,
     repair::{self, Donor, Page, Region, VersionId},
@@ -77,7 +77,7 @@ impl<'a> Donors<'a> {
 }
 
 fn to_wire((key, revision): &VersionId) -> KeyVersion {
-    (Bytes::copy_from_slice(key), *revision)
+    (Bytes::copy_from_slice(key), Revision(*revision))
 }
 
 /// Only the partition with history is ever requested.
@@ -86,11 +86,18 @@ impl Donor for Donors<'_> {
         let Region { since, upto, floor, .. } = *region;
         let [smallest, largest] = [&region.smallest, &region.largest].map(|key| key.clone().into());
         let after = after.map(to_wire);
-        let request = RepairRequest::Versions { smallest, largest, since, upto, floor, after };
+        let request = RepairRequest::Versions {
+            smallest,
+            largest,
+            since: Revision(since),
+            upto: Revision(upto),
+            floor: Revision(floor),
+            after,
+        };
         let page = self.first_of(&request, |response| {
             let RepairResponse::Versions { versions, is_last } = response else { return None };
             let entries = versions.into_iter().map(|((key, sequence), value): (KeyVersion, _)| {
-                repair::Entry { key: key.into(), sequence, value }
+                repair::Entry { key: key.into(), sequence: sequence.0, value }
             });
             Some(Page { entries: entries.collect(), is_last })
         })?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_state::{DATA, StateReader};
-use kv_types::{KeyVersion, RepairRequest, RepairResponse};
+use kv_types::{KeyVersion, RepairRequest, RepairResponse, Revision};
 use lsm_store::{
     Store,
     repair::{Page, Region, VersionId},
@@ -43,7 +43,14 @@ impl RepairSource {
             },
             RepairRequest::Versions { smallest, largest, since, upto, floor, after } => {
                 let (smallest, largest) = (smallest.into(), largest.into());
-                let region = Region { partition: DATA, smallest, largest, since, upto, floor };
+                let region = Region {
+                    partition: DATA,
+                    smallest,
+                    largest,
+                    since: since.0,
+                    upto: upto.0,
+                    floor: floor.0,
+                };
                 self.versions(&region, after.map(from_wire).as_ref())
             }
             RepairRequest::Rows(wanted) => {
@@ -60,8 +67,9 @@ impl RepairSource {
     fn versions(&self, region: &Region, after: Option<&VersionId>) -> RepairResponse {
         match self.store().read_region(region, after, PAGE_BYTES) {
             Ok(Page { entries, is_last }) => {
-                let versions =
-                    entries.into_iter().map(|it| ((Bytes::from(it.key), it.sequence), it.value));
+                let versions = entries
+                    .into_iter()
+                    .map(|it| ((Bytes::from(it.key), Revision(it.sequence)), it.value));
                 RepairResponse::Versions { versions: versions.collect(), is_last }
             }
             Err(error) => RepairResponse::Unavailable { reason: error.to_string() },
@@ -101,5 +109,5 @@ impl RepairSource {
 }
 
 fn from_wire((key, revision): KeyVersion) -> VersionId {
-    (key.into(), revision)
+    (key.into(), revision.0)
 }

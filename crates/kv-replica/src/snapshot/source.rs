@@ -16,7 +16,7 @@ use kv_types::{
     SnapshotRefusal,
 };
 use lsm_store::{Checkpoint, Error};
-use raft_core::{LogIndex, Micros, SnapshotMeta, codec};
+use raft_core::{LogIndex, Micros, NodeId, SnapshotMeta, codec};
 
 use crate::snapshot::{chunk_digest, retired::Retired};
 
@@ -43,7 +43,7 @@ const CHECKPOINTS_MAX: usize = 8;
 /// The sending side of snapshot transfer. Owned by one thread, which may block on disk I/O.
 #[derive(Debug)]
 pub struct SnapshotSource {
-    node: u64,
+    node: NodeId,
     store: LiveStore,
     /// The parent of the checkpoint directories.
     dir: PathBuf,
@@ -88,7 +88,7 @@ impl MadeSnapshot {
 
 impl SnapshotSource {
     /// Creates a source, removing any checkpoints that an earlier process left in `dir`.
-    pub(crate) fn open(node: u64, store: LiveStore, dir: PathBuf) -> Result<Self, Error> {
+    pub(crate) fn open(node: NodeId, store: LiveStore, dir: PathBuf) -> Result<Self, Error> {
         let vfs = &*store.home().vfs;
         let io = |source| Error::Io { op: "list", path: dir.clone(), source };
         if vfs.exists(&dir).map_err(io)? {

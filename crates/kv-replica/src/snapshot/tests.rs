@@ -51,7 +51,7 @@ fn meta(index: LogIndex) -> Option<SnapshotMeta> {
 }
 
 fn source(store: &LiveStore) -> SnapshotSource {
-    SnapshotSource::open(1, store.clone(), "/snapshot".into()).unwrap()
+    SnapshotSource::open(NodeId::new(1).unwrap(), store.clone(), "/snapshot".into()).unwrap()
 }
 
 fn receiver_for(live: &LiveStore, begun: Option<u128>) -> SnapshotReceiver {

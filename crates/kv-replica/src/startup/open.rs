@@ -393,10 +393,10 @@ impl OpenContext<'_> {
         }
         check_consistent(&log.state, durable)?;
         let source_dir = data_dir.join(SNAPSHOT_DIR);
-        let snapshot_source = SnapshotSource::open(node_id.get(), store.clone(), source_dir)?;
+        let snapshot_source = SnapshotSource::open(node_id, store.clone(), source_dir)?;
 
         let mut applier =
-            Applier::open(node_id.get(), store.clone(), &config.limits, identity_file.clone())?;
+            Applier::open(node_id, store.clone(), &config.limits, identity_file.clone())?;
         applier.set_audit_scope(audit);
         let event_cache =
             Threshold::new("event cache", config.storage.recent_writes_bytes()).at_least(256);

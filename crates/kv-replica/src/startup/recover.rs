@@ -30,8 +30,8 @@ use kv_state::{
     limits::{LONG_TTL_MS_MAX, Limits},
 };
 use kv_types::{
-    BackupChange, Incarnation, IncarnationId, IncarnationOrigin, LEASE_FENCE, WriteOperation,
-    WriteRequest,
+    BackupChange, Incarnation, IncarnationId, IncarnationOrigin, LEASE_FENCE, Revision,
+    WriteOperation, WriteRequest,
     revision_clock::{SKEW_MAX_MS, first_revision},
     takeover::Leases,
 };
@@ -79,7 +79,7 @@ pub struct Recovery {
     /// The number of trailing entries that were not known to be committed.
     pub uncertain: u64,
     /// The last revision of the old cluster that was recovered.
-    pub revision: u64,
+    pub revision: Revision,
     /// `false` if the node was still recovering from data loss, in which case another node may have more data.
     pub was_whole: bool,
 }
@@ -456,7 +456,7 @@ pub(crate) fn incarnation_entries(
     now: Duration,
 ) -> Result<Vec<Entry>, RecoverError> {
     let (applied, parent) = (new.applier.applied(), new.applier.reader().backups().incarnation);
-    let reached = applied.revision.max(parent.map_or(0, |it| it.base));
+    let reached = applied.revision.0.max(parent.map_or(0, |it| it.base));
     let incarnation = Incarnation {
         id: IncarnationId(random.max(1)),
         origin: IncarnationOrigin::Recovery,
@@ -501,7 +501,12 @@ fn fence(new: &Parts<()>) -> Vec<Bytes> {
 }
 
 /// Returns the first revision of a cluster whose log ends with `revision`, at the time `logged_ms` of its leader.
-fn revision_after(revision: u64, logged_ms: Option<u64>, now: Duration, random: u64) -> u64 {
+fn revision_after(
+    revision: Revision,
+    logged_ms: Option<u64>,
+    now: Duration,
+    random: u64,
+) -> Revision {
     let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
     let logged_ms = logged_ms.unwrap_or(now_ms);
     let by_clock = |now_ms| first_revision(&[(revision, logged_ms)], Some(now_ms), random);
@@ -532,13 +537,13 @@ mod tests {
         const NOW_MS: u64 = 1_798_761_600_000;
         const YEAR_MS: u64 = 365 * 86_400_000;
         let after = |logged_ms, now_ms| {
-            revision_after(812, Some(logged_ms), Duration::from_millis(now_ms), 7)
+            revision_after(Revision(812), Some(logged_ms), Duration::from_millis(now_ms), 7)
         };
         let right = after(NOW_MS - 1_000, NOW_MS);
-        assert_eq!(right, 3_153_600_000_000);
+        assert_eq!(right, Revision(3_153_600_000_000));
         for wrong in [after(NOW_MS, NOW_MS + YEAR_MS), after(NOW_MS + YEAR_MS, NOW_MS)] {
             assert_eq!(wrong, right + REVISION_MARGIN + 7);
         }
-        assert!(after(NOW_MS, 0) > 812 + REVISION_MARGIN);
+        assert!(after(NOW_MS, 0) > Revision(812 + REVISION_MARGIN));
     }
 }

@@ -7,11 +7,13 @@ use std::{collections::BTreeSet, io, path::Path, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 use kv_state::{
-    Applier, Author, FIRST_REVISION, SUPERUSER, command,
+    Applier, Author, SUPERUSER, command,
     level::Level,
     limits::{KEY_BYTES_MAX, LONG_TTL_MS_MAX, TTL_MS_MIN, VALUE_BYTES_MAX},
 };
-use kv_types::{Change, ChangeLog, Import, LEASE_HOLD, WriteOperation, WriteRequest};
+use kv_types::{
+    Change, ChangeLog, Import, LEASE_HOLD, LeaseId, Revision, WriteOperation, WriteRequest,
+};
 use lsm_store::{Executor, vfs::Vfs};
 use raft_core::{Ballot, Body, Entry, LogPos, Membership, Micros, PersistSeq, SnapshotMeta, Term};
 use raft_log::LogJob;
@@ -47,11 +49,11 @@ const HOLD_TTL_MS: u64 = 60 * 60 * 1_000;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Survey {
     /// The last revision.
-    pub revision: u64,
+    pub revision: Revision,
     /// Equal for histories that yield the same state.
     pub hash: String,
     /// The oldest revision that remains readable. It is later than the source's if earlier ones have oversized keys.
-    pub oldest: u64,
+    pub oldest: Revision,
     /// The existing keys that exceed the size limit for keys or for values. The history cannot be converted if there are any.
     pub oversized: BTreeSet<Bytes>,
 }
@@ -71,21 +73,22 @@ impl Survey {
     /// The history is damaged or cannot be read.
     pub fn of(log: &dyn ChangeLog, context: &[u8]) -> io::Result<Self> {
         let (mut revision, mut oldest) = (log.oldest(), log.oldest());
-        let (mut hasher, mut oversized, mut previous) = (Xxh3::new(), BTreeSet::new(), 0);
+        let (mut hasher, mut oversized, mut previous) =
+            (Xxh3::new(), BTreeSet::new(), Revision::ZERO);
         let mut hash = |numbers: &[u64], bytes: &[u8]| {
             for number in numbers.iter().chain([&(bytes.len() as u64)]) {
                 hasher.update(&number.to_le_bytes());
             }
             hasher.update(bytes);
         };
-        hash(&[oldest], context);
-        leases(log).for_each(|(lease, ttl_ms)| hash(&[lease, ttl_ms], b""));
+        hash(&[oldest.0], context);
+        leases(log).for_each(|(lease, ttl_ms)| hash(&[lease.0, ttl_ms], b""));
         log.for_each_revision(&mut |changes| {
             for change in &changes {
                 check_order(change, previous)?;
-                hash(&[change.revision], &change.key);
+                hash(&[change.revision.0], &change.key);
                 if let Some(now) = &change.now {
-                    hash(&[now.create_revision, now.version, now.lease], &now.value);
+                    hash(&[now.create_revision.0, now.version, now.lease.0], &now.value);
                 }
                 if change.now.is_some() && !fits(change) {
                     oversized.insert(change.key.clone());
@@ -103,21 +106,21 @@ impl Survey {
 }
 
 /// The commands bypass the validation of requests, and the source has no checksums.
-fn check_order(change: &Change, previous: u64) -> io::Result<()> {
+fn check_order(change: &Change, previous: Revision) -> io::Result<()> {
     let Change { revision, key, now, .. } = change;
     let is_plausible = now.as_ref().is_none_or(|it| {
         it.mod_revision == *revision
-            && (1..=*revision).contains(&it.create_revision)
+            && (Revision::FIRST..=*revision).contains(&it.create_revision)
             && it.version > 0
     });
-    if is_plausible && !key.is_empty() && *revision > previous.max(FIRST_REVISION) {
+    if is_plausible && !key.is_empty() && *revision > previous.max(Revision::FIRST) {
         return Ok(());
     }
     let reason = format!("the history is damaged after revision {previous}");
     Err(io::Error::new(io::ErrorKind::InvalidData, reason))
 }
 
-fn leases(log: &dyn ChangeLog) -> impl Iterator<Item = (u64, u64)> {
+fn leases(log: &dyn ChangeLog) -> impl Iterator<Item = (LeaseId, u64)> {
     log.leases().iter().map(|(lease, ttl)| {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         (*lease, ttl_ms.clamp(TTL_MS_MIN, LONG_TTL_MS_MAX))
@@ -213,7 +216,7 @@ impl Seeder<'_> {
         self.import(self.options.survey.revision, batch)
     }
 
-    fn import(&mut self, revision: u64, changes: Vec<Change>) -> io::Result<()> {
+    fn import(&mut self, revision: Revision, changes: Vec<Change>) -> io::Result<()> {
         let after = self.applier.applied().revision;
         let oldest = self.options.survey.oldest.min(revision);
         self.write(WriteOperation::Import(Import { after, changes, revision, oldest }))?;

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use kv_state::CounterFloors;
+use kv_types::Revision;
 use kv_types::takeover::{Leases, TERM_MARGIN};
 use raft_core::{LogPos, NodeId, Term};
 use serde::{Deserialize, Serialize};
@@ -23,9 +24,9 @@ pub struct Fork {
     /// The end of the source's log.
     pub(super) last: LogPos,
     /// The revision at `last`.
-    pub(super) revision: u64,
+    pub(super) revision: Revision,
     /// A revision that the source knew to be committed. Another leader may have replaced the entries after it.
-    pub(super) committed_revision: u64,
+    pub(super) committed_revision: Revision,
     /// The storage ids of the survivors.
     pub(super) survivors: BTreeSet<u128>,
     /// Their node ids. A membership does not keep the storage id of a node that it has removed.
@@ -139,11 +140,15 @@ impl Lineage {
 
     /// Returns a revision up to which `other` has all writes of a node of this lineage. `agrees` tells whether that node's log is
     /// known to match a log that ends at a position, as far as both reach.
-    pub(super) fn shared_revision(&self, other: &Self, agrees: impl Fn(LogPos) -> bool) -> u64 {
+    pub(super) fn shared_revision(
+        &self,
+        other: &Self,
+        agrees: impl Fn(LogPos) -> bool,
+    ) -> Revision {
         let forks = self.beyond(other).iter().chain(other.beyond(self));
         let exact =
             other.fork_from(self).filter(|fork| agrees(fork.last)).map(|fork| fork.revision);
-        exact.or(forks.map(|fork| fork.committed_revision).min()).unwrap_or(0)
+        exact.or(forks.map(|fork| fork.committed_revision).min()).unwrap_or(Revision::ZERO)
     }
 }
 

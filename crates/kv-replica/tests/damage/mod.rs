@@ -7,7 +7,7 @@ use std::{
 };
 
 use kv_replica::{OpenError, ReplicaConfig, ReplicaFailure, ReplicaInput};
-use kv_types::{Fault, KeyValue, Response, WriteOperation, WriteRequest};
+use kv_types::{Fault, KeyValue, Response, Revision, WriteOperation, WriteRequest};
 use lsm_store::{
     rng::SplitMix64,
     vfs::{CrashPolicy, MemVfs, Vfs},
@@ -280,7 +280,10 @@ fn diverged_data_is_replaced() {
         assert_eq!(vfs.list(&Path::new(DIR).join("damaged")).unwrap(), [kept[0].dir.clone()]);
         let vfs: std::sync::Arc<dyn Vfs> = std::sync::Arc::new(vfs);
         let recovered = kv_replica::recover(&vfs, &kept[0].dir, Path::new("/new"), 1).unwrap();
-        assert!(recovered.revision >= 120, "the copy has the unflushed writes: {recovered:?}");
+        assert!(
+            recovered.revision >= Revision(120),
+            "the copy has the unflushed writes: {recovered:?}"
+        );
     }
 }
 

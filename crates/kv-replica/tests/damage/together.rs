@@ -6,7 +6,7 @@ use std::{assert_matches, path::Path, sync::Arc};
 use bytes::Bytes;
 use kv_replica::{ReplicaConfig, ReplicaFailure, ReplicaInput};
 use kv_state::jobs::ApplyJob;
-use kv_types::{Condition, Fault, KeyRange, WriteOperation, WriteRequest};
+use kv_types::{Condition, Fault, KeyRange, Revision, WriteOperation, WriteRequest};
 use lsm_store::{
     rng::SplitMix64,
     vfs::{CrashPolicy, Vfs},
@@ -343,7 +343,7 @@ fn keys_without_a_copy_are_named_and_can_be_given_up() {
         let (recovery, lost) =
             kv_replica::recover_readable(&vfs, from, to, 1, std::time::Duration::ZERO).unwrap();
         assert_matches!(&*lost, [lost] if lost.range().contains(b"key-060"));
-        assert!(recovery.revision > KEYS + 2, "{recovery:?}");
+        assert!(recovery.revision > Revision(KEYS + 2), "{recovery:?}");
         cluster.start(1).expect("the old directory still works");
     }
 }

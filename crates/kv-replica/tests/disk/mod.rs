@@ -59,7 +59,8 @@ fn full_disk_rejects_writes_and_serves_reads() {
         }
     };
     assert!(writes > 100, "there was room for {writes} writes");
-    let Fault::DiskFull { node: 1, free, needed } = refused else { panic!("{refused}") };
+    let Fault::DiskFull { node, free, needed } = refused else { panic!("{refused}") };
+    assert_eq!(node.get(), 1);
     assert!(free < needed && free > RESERVE / 2, "{free} of {needed}: the reserve is kept");
     assert_eq!(cluster.content(1).len(), writes + 1, "the refused one has no effect");
     assert!(cluster.status(1).space.is_some(), "shown in status");
@@ -208,7 +209,7 @@ fn leader_rejects_writes_while_quorum_is_full() {
     cluster.crash(other, CrashPolicy::LOSE_UNSYNCED);
     cluster.run(1_000);
     let refused = cluster.write(leader, &put("a", "2"));
-    assert_matches!(refused, Err(Fault::DiskFull { node, .. }) if node == full);
+    assert_matches!(refused, Err(Fault::DiskFull { node, .. }) if node.get() == full);
     cluster.write(leader, &register()).expect("a new session");
     // The report expires.
     cluster.run(5_000);

@@ -25,7 +25,7 @@ const EXPORT: &str = include_str!("../data/0.1.0/export.jsonl");
 type State = (u64, u64, u64);
 
 const fn state(applied: &Applied) -> State {
-    (applied.index.0, applied.state_hash, applied.revision)
+    (applied.index.0, applied.state_hash, applied.revision.0)
 }
 
 /// Parses the states that a release recorded.

@@ -27,7 +27,7 @@ fn write(cluster: &mut Cluster, times: u64) {
 fn oldest(cluster: &mut Cluster) -> u64 {
     cluster.run(200);
     let found: Vec<u64> =
-        cluster.nodes.keys().map(|id| cluster.status(*id).applied.oldest_revision).collect();
+        cluster.nodes.keys().map(|id| cluster.status(*id).applied.oldest_revision.0).collect();
     assert!(found.iter().all(|oldest| *oldest == found[0]), "{found:?}");
     found[0]
 }

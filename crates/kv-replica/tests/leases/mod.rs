@@ -1,14 +1,14 @@
 //! Lease lifetimes across leader changes, restarts and stalls.
 
 use kv_replica::ReplicaInput;
-use kv_types::{AdminResponse, Response, WriteOperation, WriteRequest};
+use kv_types::{AdminResponse, LeaseId, Response, WriteOperation, WriteRequest};
 use lsm_store::vfs::CrashPolicy;
 
 use crate::harness::Cluster;
 
 const TTL_MS: u64 = 2_000;
 
-fn grant(cluster: &mut Cluster) -> u64 {
+fn grant(cluster: &mut Cluster) -> LeaseId {
     let leader = cluster.await_leader();
     let operation = WriteOperation::GrantLease { ttl_ms: TTL_MS };
     match cluster.write(leader, &WriteRequest { tag: None, operation }) {
@@ -18,7 +18,7 @@ fn grant(cluster: &mut Cluster) -> u64 {
 }
 
 /// Renews a lease, and returns whether it is still alive.
-fn keep_alive(cluster: &mut Cluster, lease: u64) -> bool {
+fn keep_alive(cluster: &mut Cluster, lease: LeaseId) -> bool {
     let (leader, waiter) = (cluster.await_leader(), cluster.token());
     cluster.input(leader, ReplicaInput::KeepAlive { leases: Some(vec![lease]), waiter });
     match cluster.await_response(waiter) {
@@ -95,7 +95,7 @@ fn propose(cluster: &mut Cluster, operation: WriteOperation) {
 }
 
 /// Renews a lease until well past its bound, and checks that each response is prompt.
-fn renew_for_six_ttls(cluster: &mut Cluster, lease: u64) {
+fn renew_for_six_ttls(cluster: &mut Cluster, lease: LeaseId) {
     for turn in 0..18 {
         cluster.run(TTL_MS / 3);
         let sent_ms = cluster.now_ms;

@@ -4,7 +4,7 @@ use std::{assert_matches, path::Path, sync::Arc};
 
 use kv_replica::{Proposal, ReplicaInput, finish_recovery_in_place, recover_in_place};
 use kv_state::{Author, SUPERUSER, command, identity::Identity, level::Level};
-use kv_types::{BackupChange, Fault, Incarnation, IncarnationId, IncarnationOrigin};
+use kv_types::{BackupChange, Fault, Incarnation, IncarnationId, IncarnationOrigin, Revision};
 use lsm_store::vfs::{CrashPolicy, Vfs};
 
 use crate::harness::{Cluster, DIR, put};
@@ -52,10 +52,11 @@ fn write_after_a_new_incarnation_stays_out_of_the_term_that_it_ends() {
         id: IncarnationId(7),
         origin: IncarnationOrigin::Import,
         parent: IncarnationId::default(),
-        parent_revision: 0,
+        parent_revision: Revision::ZERO,
         base: 1 << 50,
     };
-    let command = command::change_backups(&BackupChange::Begin { incarnation, revision: 0 });
+    let command =
+        command::change_backups(&BackupChange::Begin { incarnation, revision: Revision::ZERO });
     let command = command::sign(&command, Author { user: SUPERUSER, epoch: 0 });
     let waiter = cluster.token();
     cluster.node(1).applies_nothing = true;

@@ -5,7 +5,7 @@ use std::{io, path::Path, sync::Arc, time::Duration};
 use bytes::Bytes;
 use kv_replica::{Assignment, Progress, SeedOptions, Survey, finish_recovery_in_place, seed};
 use kv_state::identity::IDENTITY_FILE;
-use kv_types::{Change, ChangeLog, KeyValue};
+use kv_types::{Change, ChangeLog, KeyValue, LeaseId, Revision};
 use lsm_store::{
     Executor,
     vfs::{CrashPolicy, MemVfs, Vfs, create_dir_durable},
@@ -23,23 +23,23 @@ fn history(changes: &[(&str, Option<&str>)]) -> History {
         let now = value.map(|value| KeyValue {
             key: key.clone(),
             value: value.to_owned().into(),
-            create_revision: revision,
-            mod_revision: revision,
+            create_revision: Revision(revision),
+            mod_revision: Revision(revision),
             version: 1,
-            lease: 0,
+            lease: LeaseId::NONE,
         });
-        Change { revision, key, now, previous: None }
+        Change { revision: Revision(revision), key, now, previous: None }
     });
     History(changes.collect())
 }
 
 impl ChangeLog for History {
-    fn oldest(&self) -> u64 {
-        1
+    fn oldest(&self) -> Revision {
+        Revision(1)
     }
 
-    fn leases(&self) -> &[(u64, Duration)] {
-        const { &[(7, Duration::from_secs(60))] }
+    fn leases(&self) -> &[(LeaseId, Duration)] {
+        const { &[(LeaseId(7), Duration::from_secs(60))] }
     }
 
     fn for_each_revision(
@@ -105,7 +105,7 @@ fn founders_agree_and_the_others_receive_a_snapshot() {
         for id in 1..=3 {
             assert_eq!(Vec::from_iter(cluster.content(id).into_values()), ["2", "3"]);
             let (applied, leaders) = (cluster.status(id).applied, cluster.status(leader).applied);
-            assert_eq!((applied.revision, applied.state_hash), (5, leaders.state_hash));
+            assert_eq!((applied.revision, applied.state_hash), (Revision(5), leaders.state_hash));
         }
     }
 }
@@ -134,8 +134,11 @@ fn survey_finds_oversized_keys_and_damage() {
     let long = "k".repeat(4_097);
     let changes = [(&*long, Some("1")), ("a", Some("1")), (&*long, None), ("b", Some("1"))];
     let [live, deleted] = [2, 4].map(|end| Survey::of(&history(&changes[..end]), b"").unwrap());
-    assert_eq!((live.oversized.len(), live.oldest), (1, 1));
-    assert_eq!((deleted.oversized.len(), deleted.oldest, deleted.revision), (0, 4, 5));
+    assert_eq!((live.oversized.len(), live.oldest), (1, Revision(1)));
+    assert_eq!(
+        (deleted.oversized.len(), deleted.oldest, deleted.revision),
+        (0, Revision(4), Revision(5))
+    );
     let mut reordered = history(&changes);
     reordered.0.swap(1, 2);
     assert_eq!(Survey::of(&reordered, b"").unwrap_err().kind(), io::ErrorKind::InvalidData);

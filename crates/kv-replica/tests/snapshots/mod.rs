@@ -9,7 +9,9 @@ use kv_replica::{
     snapshot::{Received, SnapshotAnswer},
 };
 use kv_state::jobs::ApplyJob;
-use kv_types::{Fault, Response, SnapshotAsk, SnapshotPart, WriteOperation, WriteRequest};
+use kv_types::{
+    Fault, Response, Revision, SnapshotAsk, SnapshotPart, WriteOperation, WriteRequest,
+};
 use lsm_store::{
     Executor,
     vfs::{CrashPolicy, MemVfs, Vfs},
@@ -251,13 +253,13 @@ fn snapshot_carries_raised_revision() {
     let first = cluster.await_leader();
     let late = first % 3 + 1;
     cluster.crash(late, CrashPolicy::LOSE_UNSYNCED);
-    let operation = WriteOperation::RaiseRevision { revision: 1 << 40 };
+    let operation = WriteOperation::RaiseRevision { revision: Revision(1 << 40) };
     written(cluster.write(first, &WriteRequest { tag: None, operation }));
     write_many(&mut cluster, first, 0, 200);
     cluster.start(late).unwrap();
     assert!(cluster.run_until(5_000, |cluster| cluster.staged(late) == 1), "no snapshot");
     cluster.await_agreement(3_000, "after the snapshot");
-    assert_eq!(cluster.status(late).applied.revision, (1 << 40) + 200);
+    assert_eq!(cluster.status(late).applied.revision, Revision((1 << 40) + 200));
 }
 
 /// Scenarios 41 and 42.

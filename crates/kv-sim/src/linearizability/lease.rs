@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kv_types::{
-    Check, Condition, Relation, Request, Response, Transaction, TransactionOperation,
-    WriteOperation,
+    Check, Condition, LeaseId, Relation, Request, Response, Revision, Transaction,
+    TransactionOperation, WriteOperation,
 };
 
 use super::observe::{Compared, Effect, Observation, Observer};
@@ -19,17 +19,17 @@ use crate::history::{History, Operation, Outcome};
 /// The keys that clients tried to attach to leases.
 #[derive(Default)]
 pub(super) struct Attached {
-    keys: BTreeMap<u64, BTreeSet<Bytes>>,
+    keys: BTreeMap<LeaseId, BTreeSet<Bytes>>,
     /// The ids that clients have chosen.
-    chosen: BTreeSet<u64>,
+    chosen: BTreeSet<LeaseId>,
 }
 
 /// Collects the keys that may be attached to each lease.
 pub(super) fn attached(history: &History) -> Attached {
-    fn add(transaction: &Transaction, attached: &mut BTreeMap<u64, BTreeSet<Bytes>>) {
+    fn add(transaction: &Transaction, attached: &mut BTreeMap<LeaseId, BTreeSet<Bytes>>) {
         for operation in transaction.then.iter().chain(&transaction.otherwise) {
             match operation {
-                TransactionOperation::Put { key, lease: lease @ 1.., .. } => {
+                TransactionOperation::Put { key, lease: lease @ LeaseId(1..), .. } => {
                     attached.entry(*lease).or_default().insert(key.clone());
                 }
                 TransactionOperation::Transaction(nested) => add(nested, attached),
@@ -54,7 +54,7 @@ pub(super) fn attached(history: &History) -> Attached {
 
 impl Attached {
     /// Returns the keys that the end of a lease may delete. An id that the store has assigned ends only once.
-    fn end(&mut self, lease: u64) -> BTreeSet<Bytes> {
+    fn end(&mut self, lease: LeaseId) -> BTreeSet<Bytes> {
         let keys = match self.chosen.contains(&lease) {
             true => self.keys.get(&lease).cloned(),
             false => self.keys.remove(&lease),
@@ -65,7 +65,13 @@ impl Attached {
 
 impl Observer {
     /// Records a revocation that deleted `count` keys.
-    pub(super) fn revoked(&mut self, operation: &Operation, lease: u64, revision: u64, count: u64) {
+    pub(super) fn revoked(
+        &mut self,
+        operation: &Operation,
+        lease: LeaseId,
+        revision: Revision,
+        count: u64,
+    ) {
         self.place(operation, revision, count > 0, true);
         for key in self.attached.end(lease) {
             let observation = match count {

@@ -31,6 +31,8 @@ mod transaction;
 
 use std::fmt;
 
+use kv_types::Revision;
+
 use crate::history::{History, Moment, Operation};
 
 /// The prefix of keys that may be imported, or written several times in one revision. The search cannot represent either,
@@ -63,7 +65,7 @@ pub enum Violation {
     /// Two writes have the same revision.
     SameRevision {
         /// The revision.
-        revision: u64,
+        revision: Revision,
         /// The two writes.
         operations: [String; 2],
     },
@@ -90,7 +92,7 @@ pub enum Violation {
         /// The write.
         operation: String,
         /// The revisions.
-        revisions: Vec<u64>,
+        revisions: Vec<Revision>,
     },
     /// The operations on a key have no valid order.
     NotLinearizable {

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kv_types::{
-    Check, Condition, Consistency, Import, KeyRange, KeyValue, Projection, RangeRequest, Request,
-    Response, WriteOperation,
+    Check, Condition, Consistency, Import, KeyRange, KeyValue, LeaseId, Projection, RangeRequest,
+    Request, Response, Revision, WriteOperation,
 };
 
 use super::lease::{self, Attached};
@@ -22,7 +22,7 @@ pub(super) struct Observed {
     /// The unordered observations of each key.
     pub(super) keys: BTreeMap<Bytes, KeyOperations>,
     /// The write at each revision, across all keys.
-    pub(super) writes: BTreeMap<u64, OperationId>,
+    pub(super) writes: BTreeMap<Revision, OperationId>,
     /// The operations that are ordered by revision, each with the earliest moment at which it may be placed.
     pub(super) placed: Vec<Placed>,
     pub(super) answered: usize,
@@ -33,7 +33,7 @@ pub(super) struct Observed {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Placed {
     pub(super) operation: OperationId,
-    pub(super) revision: u64,
+    pub(super) revision: Revision,
     pub(super) writes: bool,
     pub(super) invoked: Moment,
     pub(super) completed: Moment,
@@ -52,7 +52,7 @@ pub(super) struct KeyOperations {
 #[derive(Clone, Debug)]
 pub(super) struct Known {
     pub(super) operation: OperationId,
-    pub(super) revision: u64,
+    pub(super) revision: Revision,
     pub(super) invoked: Moment,
     pub(super) completed: Moment,
     pub(super) observation: Observation,
@@ -93,9 +93,9 @@ pub(super) enum Effect {
     /// Deletes the key.
     Delete,
     /// Deletes the key if it is attached to this lease.
-    End(u64),
+    End(LeaseId),
     /// Sets the value and attaches the key to this lease.
-    Put(Bytes, u64),
+    Put(Bytes, LeaseId),
 }
 
 /// An observed state of a key.
@@ -103,10 +103,10 @@ pub(super) enum Effect {
 pub(super) struct Seen {
     /// The value, unless the read was keys-only.
     pub(super) value: Option<Bytes>,
-    pub(super) create_revision: u64,
-    pub(super) mod_revision: u64,
+    pub(super) create_revision: Revision,
+    pub(super) mod_revision: Revision,
     pub(super) version: u64,
-    pub(super) lease: u64,
+    pub(super) lease: LeaseId,
 }
 
 /// A write with an unknown outcome.
@@ -168,7 +168,7 @@ pub(super) fn observe(history: &History) -> Result<Observed, Violation> {
         if !placed.writes {
             continue;
         }
-        if placed.revision == 0 {
+        if placed.revision == Revision::ZERO {
             let operation = history.operation(placed.operation);
             return Err(invalid(operation, "a write at revision 0"));
         }
@@ -223,7 +223,7 @@ impl Observer {
         let Request::Write(write) = &operation.request else { return };
         match &write.operation {
             WriteOperation::Put { key, value, condition, .. } => {
-                let effect = Effect::Put(value.clone(), 0);
+                let effect = Effect::Put(value.clone(), LeaseId::NONE);
                 self.add_indeterminate(operation, 0, key, effect, condition);
             }
             WriteOperation::Delete { key, condition, .. } => {
@@ -306,7 +306,7 @@ impl Observer {
                     key,
                     *revision,
                     Observation::Write {
-                        effect: Effect::Put(value.clone(), 0),
+                        effect: Effect::Put(value.clone(), LeaseId::NONE),
                         condition: condition.clone(),
                         previous: previous.map(|found| found.map(|found| Seen::of(found, true))),
                         existed: None,
@@ -403,8 +403,8 @@ impl Observer {
         &mut self,
         operation: &Operation,
         range: &KeyRange,
-        before: u64,
-        revision: u64,
+        before: Revision,
+        revision: Revision,
         count: u64,
     ) -> Result<(), Violation> {
         for key in self.keys_in(range) {
@@ -421,7 +421,7 @@ impl Observer {
         &mut self,
         operation: &Operation,
         request: &RangeRequest,
-        revision: u64,
+        revision: Revision,
         items: &[KeyValue],
         more: bool,
     ) -> Result<(), Violation> {
@@ -436,7 +436,7 @@ impl Observer {
         &mut self,
         operation: &Operation,
         request: &RangeRequest,
-        at: impl Fn(&Bytes) -> u64,
+        at: impl Fn(&Bytes) -> Revision,
         fresh: bool,
         (items, more): (&[KeyValue], bool),
     ) -> Result<(), Violation> {
@@ -476,7 +476,7 @@ impl Observer {
     pub(super) fn place(
         &mut self,
         operation: &Operation,
-        revision: u64,
+        revision: Revision,
         writes: bool,
         fresh: bool,
     ) {
@@ -494,7 +494,7 @@ impl Observer {
         &mut self,
         operation: &Operation,
         key: &Bytes,
-        revision: u64,
+        revision: Revision,
         observation: Observation,
     ) {
         self.observed.keys.entry(key.clone()).or_default().known.push(Known {
@@ -510,13 +510,13 @@ impl Observer {
         &mut self,
         operation: &Operation,
         key: &Bytes,
-        revision: u64,
+        revision: Revision,
         seen: Option<Seen>,
         fresh: bool,
     ) -> Result<(), Violation> {
         if let Some(seen) = &seen
             && is_checked(key)
-            && !(1 <= seen.create_revision
+            && !(Revision::FIRST <= seen.create_revision
                 && seen.create_revision <= seen.mod_revision
                 && seen.mod_revision <= revision
                 && (seen.version == 1) == (seen.create_revision == seen.mod_revision))
@@ -543,7 +543,7 @@ type AtomicGroup = (OperationId, usize);
 /// Assigns each unknown write whose value was observed the observed revision. Rejects values that were never written,
 /// and writes with several revisions.
 fn pin(history: &History, observed: &mut Observed) -> Result<(), Violation> {
-    let mut pinned: BTreeMap<AtomicGroup, u64> = BTreeMap::new();
+    let mut pinned: BTreeMap<AtomicGroup, Revision> = BTreeMap::new();
     for (key, operations) in &observed.keys {
         for (group, revision) in seen_writes(history, key, operations)? {
             let known = *pinned.entry(group).or_insert(revision);
@@ -592,10 +592,10 @@ fn seen_writes(
     history: &History,
     key: &Bytes,
     operations: &KeyOperations,
-) -> Result<Vec<(AtomicGroup, u64)>, Violation> {
-    let mut revisions_of: BTreeMap<&Bytes, BTreeSet<u64>> = BTreeMap::new();
+) -> Result<Vec<(AtomicGroup, Revision)>, Violation> {
+    let mut revisions_of: BTreeMap<&Bytes, BTreeSet<Revision>> = BTreeMap::new();
     let mut observer_of: BTreeMap<&Bytes, (OperationId, &Seen)> = BTreeMap::new();
-    let mut writers: BTreeMap<&Bytes, Vec<(AtomicGroup, Option<u64>)>> = BTreeMap::new();
+    let mut writers: BTreeMap<&Bytes, Vec<(AtomicGroup, Option<Revision>)>> = BTreeMap::new();
     for known in &operations.known {
         let seen = match &known.observation {
             Observation::Read(seen) => seen.as_ref(),
@@ -661,9 +661,9 @@ fn denied(history: &History, key: &Bytes, value: &Bytes) -> Vec<String> {
 /// Returns whether a read must see every write that was acknowledged before its invocation.
 fn fresh(
     operation: &Operation,
-    requested: Option<u64>,
+    requested: Option<Revision>,
     consistency: Consistency,
-    revision: u64,
+    revision: Revision,
 ) -> Result<bool, Violation> {
     match consistency {
         Consistency::Linearizable => Ok(requested.is_none()),

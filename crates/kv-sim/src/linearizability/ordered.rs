@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kv_types::{
-    Condition, Nested, OrderedOperation, OrderedTransaction, Response, Transaction,
+    Condition, Nested, OrderedOperation, OrderedTransaction, Response, Revision, Transaction,
     TransactionOperation, TransactionResult, only,
 };
 
@@ -43,14 +43,14 @@ pub(super) fn unordered(request: &OrderedTransaction) -> Transaction {
 /// The state of a transaction between two operations.
 struct Progress {
     /// The revision before the transaction.
-    before: u64,
+    before: Revision,
     /// The revision that responses carry: the transaction's own from its first write on.
-    current: u64,
+    current: Revision,
     written: BTreeSet<Bytes>,
 }
 
 impl Progress {
-    fn revision_of(&self, key: &Bytes) -> u64 {
+    fn revision_of(&self, key: &Bytes) -> Revision {
         self.before + u64::from(self.written.contains(key))
     }
 }
@@ -61,11 +61,11 @@ impl Observer {
         &mut self,
         operation: &Operation,
         request: &OrderedTransaction,
-        revision: u64,
+        revision: Revision,
         result: &TransactionResult,
     ) -> Result<(), Violation> {
         let wrote = result.results.iter().any(has_changed);
-        let Some(before) = revision.checked_sub(u64::from(wrote)) else {
+        let Some(before) = revision.0.checked_sub(u64::from(wrote)).map(Revision) else {
             return Err(invalid(operation, "a write at revision 0"));
         };
         self.place(operation, revision, wrote, true);
@@ -100,7 +100,7 @@ impl Observer {
         request: &OrderedOperation,
         response: &Response,
         at: &mut Progress,
-    ) -> Result<u64, Violation> {
+    ) -> Result<Revision, Violation> {
         let own = at.before + 1;
         match (request, response) {
             (OrderedOperation::Put(put), Response::Written { revision, previous }) => {
@@ -152,7 +152,7 @@ impl Observer {
 #[cfg(test)]
 mod tests {
     use kv_types::{
-        KeyValue, OrderedRead, Projection, Request, Update, WriteOperation, WriteRequest,
+        KeyValue, LeaseId, OrderedRead, Projection, Request, Update, WriteOperation, WriteRequest,
     };
 
     use super::*;
@@ -172,25 +172,32 @@ mod tests {
         let put = Update { key: key.clone(), value: value.clone(), ..Update::default() };
         let then = vec![read.clone(), OrderedOperation::Put(put), read];
         let operation = WriteOperation::Ordered(OrderedTransaction { then, ..Default::default() });
-        let item =
-            KeyValue { key, value, create_revision: 2, mod_revision: 2, version: 1, lease: 0 };
+        let item = KeyValue {
+            key,
+            value,
+            create_revision: Revision(2),
+            mod_revision: Revision(2),
+            version: 1,
+            lease: LeaseId::NONE,
+        };
         let page = |revision, is_found: bool| Response::Page {
             revision,
             items: is_found.then(|| item.clone()).into_iter().collect(),
             more: false,
         };
         for (first, last, is_valid) in [
-            (page(1, false), page(2, true), true),
-            (page(1, false), page(2, false), false),
-            (page(1, true), page(2, true), false),
-            (page(2, false), page(2, true), false),
+            (page(Revision(1), false), page(Revision(2), true), true),
+            (page(Revision(1), false), page(Revision(2), false), false),
+            (page(Revision(1), true), page(Revision(2), true), false),
+            (page(Revision(2), false), page(Revision(2), true), false),
         ] {
             let mut history = History::new();
             let request = WriteRequest { tag: None, operation: operation.clone() };
             let id = history.invoke(ClientId(1), Request::Write(request));
-            let results = vec![first, Response::Written { revision: 2, previous: None }, last];
+            let results =
+                vec![first, Response::Written { revision: Revision(2), previous: None }, last];
             let result = Nested::new(TransactionResult { succeeded: true, results });
-            history.answer(id, Response::Transaction { revision: 2, result });
+            history.answer(id, Response::Transaction { revision: Revision(2), result });
             assert_eq!(check(&history).is_ok(), is_valid, "{}", history.operation(id));
         }
     }

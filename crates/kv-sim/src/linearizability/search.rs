@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 
 use bytes::Bytes;
-use kv_types::{Check, Condition, Relation};
+use kv_types::{Check, Condition, LeaseId, Relation, Revision};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::observe::{Compared, Effect, KeyOperations, Known, Observation, Seen, Unknown};
@@ -31,41 +31,45 @@ const SHOWN_MAX: usize = 5;
 
 /// The inclusive bounds of a revision that may not be known exactly.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-struct Revision {
-    least: u64,
-    most: u64,
+struct Bounds {
+    least: Revision,
+    most: Revision,
 }
 
-impl Revision {
-    const fn exactly(revision: u64) -> Self {
+impl Bounds {
+    const fn exactly(revision: Revision) -> Self {
         Self { least: revision, most: revision }
     }
 
-    const fn above(bound: u64) -> Self {
-        Self { least: bound + 1, most: u64::MAX }
+    fn above(bound: Revision) -> Self {
+        Self { least: bound + 1, most: Revision::MAX }
     }
 
     /// Narrows the bounds to an observed revision. Returns `None` if it is out of bounds.
-    fn refine(self, seen: u64) -> Option<Self> {
+    fn refine(self, seen: Revision) -> Option<Self> {
         (self.least..=self.most).contains(&seen).then_some(Self::exactly(seen))
     }
 
     /// Narrows the bounds, given that a later revision is at most `bound`.
-    fn below(self, bound: u64) -> Self {
-        Self { most: self.most.min(bound.saturating_sub(1)), ..self }
+    fn below(self, bound: Revision) -> Self {
+        Self { most: self.most.min(bound - 1), ..self }
     }
 
     /// Narrows the bounds, given the result of a comparison with `at`. Returns `None` if that result is impossible.
-    fn compared(self, relation: Relation, at: u64, held: bool) -> Option<Self> {
+    fn compared(self, relation: Relation, at: Revision, held: bool) -> Option<Self> {
         let Self { least, most } = self;
         let narrowed = match (relation, held) {
             (Relation::Equal, true) | (Relation::NotEqual, false) => return self.refine(at),
             (Relation::Equal, false) | (Relation::NotEqual, true) => {
                 return (self != Self::exactly(at)).then_some(self);
             }
-            (Relation::Less, true) => Self { least, most: most.min(at.checked_sub(1)?) },
+            (Relation::Less, true) => {
+                Self { least, most: most.min(Revision(at.0.checked_sub(1)?)) }
+            }
             (Relation::Less, false) => Self { least: least.max(at), most },
-            (Relation::Greater, true) => Self { least: least.max(at.checked_add(1)?), most },
+            (Relation::Greater, true) => {
+                Self { least: least.max(Revision(at.0.checked_add(1)?)), most }
+            }
             (Relation::Greater, false) => Self { least, most: most.min(at) },
         };
         (narrowed.least <= narrowed.most).then_some(narrowed)
@@ -76,10 +80,10 @@ impl Revision {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct KeyState {
     value: Bytes,
-    modified: Revision,
-    created: Revision,
+    modified: Bounds,
+    created: Bounds,
     version: u64,
-    lease: u64,
+    lease: LeaseId,
 }
 
 /// A configuration of the search.
@@ -89,7 +93,7 @@ struct Configuration {
     /// The XOR of [`mark`] over all placed unknown writes.
     used: u128,
     /// A lower bound on the store's revision. Each unknown write takes a revision of its own.
-    revision: u64,
+    revision: Revision,
     holds: Option<KeyState>,
 }
 
@@ -147,7 +151,7 @@ pub(super) fn check(
     operations: &KeyOperations,
 ) -> Result<usize, Violation> {
     let search = Search::new(operations);
-    let start = Configuration { placed: 0, used: 0, revision: 0, holds: None };
+    let start = Configuration { placed: 0, used: 0, revision: Revision::ZERO, holds: None };
     let mut deepest = (start.clone(), Vec::new());
     let mut visited = HashSet::<_, BuildHasherDefault<DigestHasher>>::from_iter([start.digest()]);
     let mut used = vec![0; search.classes.len()];
@@ -210,7 +214,7 @@ impl<'a> Search<'a> {
                 Condition::Always => (0, 0, Bytes::new()),
                 Condition::Absent => (1, 0, Bytes::new()),
                 Condition::Value(value) => (2, 0, value.clone()),
-                Condition::Revision(revision) => (3, *revision, Bytes::new()),
+                Condition::Revision(revision) => (3, revision.0, Bytes::new()),
             };
             classes.entry((effect, condition)).or_default().push(unknown);
         }
@@ -280,7 +284,7 @@ impl<'a> Search<'a> {
                 if existed.is_some_and(|existed| existed != holds.is_some()) {
                     return None;
                 }
-                Some(change(effect, holds, Revision::exactly(known.revision)))
+                Some(change(effect, holds, Bounds::exactly(known.revision)))
             }
         }
     }
@@ -379,9 +383,9 @@ fn compare(compared: &Compared, holds: Option<&KeyState>) -> Option<Option<KeySt
             Check::Exists | Check::Value(..) => false,
             Check::Absent => true,
             Check::Version(relation, number)
-            | Check::CreateRevision(relation, number)
-            | Check::ModRevision(relation, number)
-            | Check::Lease(relation, number) => relation.holds(&0, number),
+            | Check::CreateRevision(relation, Revision(number))
+            | Check::ModRevision(relation, Revision(number))
+            | Check::Lease(relation, LeaseId(number)) => relation.holds(&0, number),
         };
         return (*if_there || result == *held).then_some(None);
     };
@@ -433,7 +437,7 @@ fn meet(condition: &Condition, holds: Option<&KeyState>) -> Option<Option<KeySta
 
 /// Applies an unknown write, and returns the lowest possible revision and the key's state. Returns `None` if the write
 /// would change nothing.
-fn attempt(write: &Unknown, from: &Configuration) -> Option<(u64, Option<KeyState>)> {
+fn attempt(write: &Unknown, from: &Configuration) -> Option<(Revision, Option<KeyState>)> {
     let holds = meet(&write.condition, from.holds.as_ref())?;
     let changes = match &write.effect {
         Effect::Put(..) => true,
@@ -443,13 +447,14 @@ fn attempt(write: &Unknown, from: &Configuration) -> Option<(u64, Option<KeyStat
     if !changes {
         return None;
     }
-    let before = holds.as_ref().map_or(0, |holds| holds.modified.least).max(from.revision);
-    let after = change(&write.effect, holds, Revision::above(before));
+    let before =
+        holds.as_ref().map_or(Revision::ZERO, |holds| holds.modified.least).max(from.revision);
+    let after = change(&write.effect, holds, Bounds::above(before));
     Some((before + 1, after))
 }
 
 /// Applies an effect to the key's state.
-fn change(effect: &Effect, holds: Option<KeyState>, revision: Revision) -> Option<KeyState> {
+fn change(effect: &Effect, holds: Option<KeyState>, revision: Bounds) -> Option<KeyState> {
     match effect {
         Effect::Delete => None,
         Effect::End(lease) => holds.filter(|holds| holds.lease != *lease),

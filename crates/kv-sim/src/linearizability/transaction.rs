@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kv_types::{
-    Compare, CompareKeys, Condition, Consistency, RangeRequest, Response, Transaction,
+    Compare, CompareKeys, Condition, Consistency, RangeRequest, Response, Revision, Transaction,
     TransactionOperation, TransactionResult,
 };
 
@@ -39,8 +39,8 @@ pub(super) fn add_keys(request: &Transaction, keys: &mut BTreeSet<Bytes>) {
 /// The revisions at which a transaction reads and writes.
 #[derive(Clone, Copy)]
 struct Revisions {
-    before: u64,
-    own: u64,
+    before: Revision,
+    own: Revision,
 }
 
 impl Observer {
@@ -49,11 +49,11 @@ impl Observer {
         &mut self,
         operation: &Operation,
         request: &Transaction,
-        revision: u64,
+        revision: Revision,
         result: &TransactionResult,
     ) -> Result<(), Violation> {
         let wrote = result.results.iter().any(has_changed);
-        let Some(before) = revision.checked_sub(u64::from(wrote)) else {
+        let Some(before) = revision.0.checked_sub(u64::from(wrote)).map(Revision) else {
             return Err(invalid(operation, "a write at revision 0"));
         };
         self.place(operation, revision, wrote, true);
@@ -162,7 +162,7 @@ impl Observer {
         operation: &Operation,
         when: &[Compare],
         held: bool,
-        at: u64,
+        at: Revision,
     ) -> Result<(), Violation> {
         if when.is_empty() && !held {
             return Err(invalid(operation, "nothing was compared, and yet it did not hold"));
@@ -224,7 +224,8 @@ impl Observer {
 #[cfg(test)]
 mod tests {
     use kv_types::{
-        Check, GetRequest, KeyValue, Nested, Relation, Request, WriteOperation, WriteRequest,
+        Check, GetRequest, KeyValue, LeaseId, Nested, Relation, Request, WriteOperation,
+        WriteRequest,
     };
 
     use super::*;
@@ -233,7 +234,7 @@ mod tests {
 
     fn put(key: &'static str, value: &'static str) -> TransactionOperation {
         let (key, value) = (key.into(), value.into());
-        TransactionOperation::Put { key, value, lease: 0, return_previous: false }
+        TransactionOperation::Put { key, value, lease: LeaseId::NONE, return_previous: false }
     }
 
     fn transaction(when: &[(&'static str, Check)], then: Vec<TransactionOperation>) -> Request {
@@ -250,18 +251,18 @@ mod tests {
         Request::Get(GetRequest { key: key.into(), revision: None, consistency })
     }
 
-    fn held(key: &'static str, value: &'static str, revision: u64) -> Option<KeyValue> {
+    fn held(key: &'static str, value: &'static str, revision: Revision) -> Option<KeyValue> {
         Some(KeyValue {
             key: key.into(),
             value: value.into(),
             create_revision: revision,
             mod_revision: revision,
             version: 1,
-            lease: 0,
+            lease: LeaseId::NONE,
         })
     }
 
-    fn txn_response(revision: u64, succeeded: bool, results: Vec<Response>) -> Response {
+    fn txn_response(revision: Revision, succeeded: bool, results: Vec<Response>) -> Response {
         let result = Nested::new(TransactionResult { succeeded, results });
         Response::Transaction { revision, result }
     }
@@ -278,7 +279,7 @@ mod tests {
         call(
             &mut history,
             transaction(&[], vec![put("a", "1")]),
-            txn_response(2, true, vec![written(2)]),
+            txn_response(Revision(2), true, vec![written(Revision(2))]),
         );
         call(&mut history, request, response);
         check(&history).is_ok()
@@ -296,23 +297,32 @@ mod tests {
             (true, ("b", Check::Version(Relation::Equal, 0))),
             (true, ("a", Check::Value(Relation::Equal, "1".into()))),
             (true, ("a", Check::Value(Relation::NotEqual, "2".into()))),
-            (true, held_since(Relation::Equal, 2)),
-            (true, held_since(Relation::Less, 3)),
-            (false, held_since(Relation::Greater, 2)),
-            (false, ("a", Check::Lease(Relation::NotEqual, 0))),
+            (true, held_since(Relation::Equal, Revision(2))),
+            (true, held_since(Relation::Less, Revision(3))),
+            (false, held_since(Relation::Greater, Revision(2))),
+            (false, ("a", Check::Lease(Relation::NotEqual, LeaseId::NONE))),
         ] {
             let request = transaction(std::slice::from_ref(&check), vec![put("c", "3")]);
-            let succeeded = is_valid(request.clone(), txn_response(3, true, vec![written(3)]));
+            let succeeded = is_valid(
+                request.clone(),
+                txn_response(Revision(3), true, vec![written(Revision(3))]),
+            );
             assert_eq!(succeeded, holds, "{check:?} held");
-            let failed = is_valid(request, txn_response(2, false, found(2, held("a", "1", 2))));
+            let failed = is_valid(
+                request,
+                txn_response(Revision(2), false, found(Revision(2), held("a", "1", Revision(2)))),
+            );
             assert_eq!(failed, !holds, "{check:?} did not hold");
         }
         let request = || transaction(&[("a", Check::Absent)], Vec::new());
         assert!(
-            !is_valid(request(), txn_response(2, false, found(2, None))),
+            !is_valid(request(), txn_response(Revision(2), false, found(Revision(2), None))),
             "it read something else"
         );
-        assert!(!is_valid(request(), txn_response(2, false, Vec::new())), "a response is missing");
+        assert!(
+            !is_valid(request(), txn_response(Revision(2), false, Vec::new())),
+            "a response is missing"
+        );
     }
 
     #[test]
@@ -322,10 +332,10 @@ mod tests {
             let lost = transaction(&[], vec![put("a", "1"), put("b", "2")]);
             let lost = history.invoke(ClientId(2), lost);
             history.give_up(lost);
-            let found = held("a", "1", 2);
-            call(&mut history, get("a"), Response::Value { revision: 3, found });
-            let found = held("b", "2", revision);
-            call(&mut history, get("b"), Response::Value { revision: 3, found });
+            let found = held("a", "1", Revision(2));
+            call(&mut history, get("a"), Response::Value { revision: Revision(3), found });
+            let found = held("b", "2", Revision(revision));
+            call(&mut history, get("b"), Response::Value { revision: Revision(3), found });
             assert_eq!(check(&history).is_ok(), whole, "b since revision {revision}");
         }
     }

@@ -20,8 +20,8 @@ use bytes::Bytes;
 use kv_state::command::{Command, Operation};
 use kv_types::{
     AdminResponse, BackupChange, Change, Check, Compare, CompareKeys, Condition, Consistency,
-    GetRequest, Import, KeyRange, KeyValue, Nested, Projection, RangeRequest, Response, SessionTag,
-    Transaction, TransactionOperation, TransactionResult, Update,
+    GetRequest, Import, KeyRange, KeyValue, LeaseId, Nested, Projection, RangeRequest, Response,
+    Revision, SessionTag, Transaction, TransactionOperation, TransactionResult, Update,
 };
 
 pub(crate) use self::ordered::range_request;
@@ -62,18 +62,18 @@ struct Session {
 #[derive(Clone, Debug)]
 pub struct Model {
     applied: u64,
-    revision: u64,
+    revision: Revision,
     /// Every version of every key, in ascending revision order; `None` is a tombstone.
-    versions: BTreeMap<Bytes, Vec<(u64, Option<KeyValue>)>>,
+    versions: BTreeMap<Bytes, Vec<(Revision, Option<KeyValue>)>>,
     sessions: BTreeMap<u64, Session>,
     /// The ids of the live leases.
-    leases: BTreeSet<u64>,
+    leases: BTreeSet<LeaseId>,
     /// The names of the backups on record.
     backups: BTreeSet<String>,
     /// The active feature level.
     level: u16,
     /// The compaction revision: older revisions are no longer readable.
-    compacted: u64,
+    compacted: Revision,
     cluster_time_ms: u64,
     /// The outcome of every executed write in a session, including refused ones, by session and sequence number.
     executed: BTreeMap<(u64, u64), Expected>,
@@ -101,13 +101,13 @@ impl Default for Model {
     fn default() -> Self {
         Self {
             applied: 0,
-            revision: 1,
+            revision: Revision(1),
             versions: BTreeMap::new(),
             sessions: BTreeMap::new(),
             leases: BTreeSet::new(),
             backups: BTreeSet::new(),
             level: 1,
-            compacted: 1,
+            compacted: Revision(1),
             cluster_time_ms: 0,
             executed: BTreeMap::new(),
             untagged: Vec::new(),
@@ -131,19 +131,19 @@ impl Model {
 
     /// Returns the current revision.
     #[must_use]
-    pub const fn revision(&self) -> u64 {
+    pub const fn revision(&self) -> Revision {
         self.revision
     }
 
     /// Returns the oldest readable revision.
     #[must_use]
-    pub const fn oldest(&self) -> u64 {
+    pub const fn oldest(&self) -> Revision {
         self.compacted
     }
 
     /// Returns whether the lease exists.
     #[must_use]
-    pub fn has_lease(&self, lease: u64) -> bool {
+    pub fn has_lease(&self, lease: LeaseId) -> bool {
         self.leases.contains(&lease)
     }
 
@@ -170,8 +170,8 @@ impl Model {
     pub fn changes(
         &self,
         ranges: &[KeyRange],
-        after: u64,
-        upto: u64,
+        after: Revision,
+        upto: Revision,
         previous: bool,
     ) -> Vec<Change> {
         let is_in = |key: &Bytes, range: &KeyRange| {
@@ -184,7 +184,7 @@ impl Model {
             }
             let from = versions.partition_point(|(at, _)| *at <= after);
             for (revision, now) in versions[from..].iter().take_while(|(at, _)| *at <= upto) {
-                let previous = self.at(key, revision - 1).filter(|_| previous);
+                let previous = self.at(key, *revision - 1).filter(|_| previous);
                 let (revision, key, now) = (*revision, key.clone(), now.clone());
                 changes.push(Change { revision, key, now, previous });
             }
@@ -328,8 +328,8 @@ impl Model {
             },
             Operation::Transaction(transaction) => return self.transact(transaction),
             Operation::GrantLease { ttl_ms } => {
-                self.leases.insert(self.applied);
-                Response::Lease { lease: self.applied, ttl_ms: *ttl_ms }
+                self.leases.insert(LeaseId(self.applied));
+                Response::Lease { lease: LeaseId(self.applied), ttl_ms: *ttl_ms }
             }
             Operation::RevokeLease { lease } => match self.end_lease(*lease) {
                 Some(count) => Response::Deleted { revision: self.revision, count, previous: None },
@@ -363,7 +363,7 @@ impl Model {
                     });
                 }
                 self.revision += 1;
-                self.store(key, value, 0, previous.as_ref());
+                self.store(key, value, LeaseId::NONE, previous.as_ref());
                 Response::Written { revision: self.revision, previous }
             }
             Operation::Update(update) => {
@@ -380,10 +380,10 @@ impl Model {
                 let kept = before.filter(|_| update.keep_value);
                 let value = kept.map_or(&update.value, |before| &before.value).clone();
                 let lease = match update.keep_lease {
-                    true => before.map_or(0, |before| before.lease),
+                    true => before.map_or(LeaseId::NONE, |before| before.lease),
                     false => update.lease,
                 };
-                if lease > 0 && !self.leases.contains(&lease) {
+                if lease != LeaseId::NONE && !self.leases.contains(&lease) {
                     return Expected::LeaseNotFound;
                 }
                 self.revision += 1;
@@ -436,7 +436,7 @@ impl Model {
     }
 
     /// Stores a value at the current revision.
-    fn store(&mut self, key: &Bytes, value: &Bytes, lease: u64, previous: Option<&KeyValue>) {
+    fn store(&mut self, key: &Bytes, value: &Bytes, lease: LeaseId, previous: Option<&KeyValue>) {
         let revision = self.revision;
         *self.puts.entry(value.clone()).or_default() += 1;
         let (create_revision, version) =
@@ -453,7 +453,7 @@ impl Model {
     }
 
     /// Removes a lease and its keys. Returns the number of deleted keys, or `None` if the lease does not exist.
-    fn end_lease(&mut self, lease: u64) -> Option<u64> {
+    fn end_lease(&mut self, lease: LeaseId) -> Option<u64> {
         if !self.leases.remove(&lease) {
             return None;
         }
@@ -472,7 +472,7 @@ impl Model {
         let before = self.revision;
         let mut writes = BTreeMap::new();
         let result = self.decide(transaction, before, &mut writes);
-        let known = |lease: &u64| *lease == 0 || self.leases.contains(lease);
+        let known = |lease: &LeaseId| *lease == LeaseId::NONE || self.leases.contains(lease);
         if !writes.values().flatten().all(|(_value, lease)| known(lease)) {
             return Expected::LeaseNotFound;
         }
@@ -497,12 +497,12 @@ impl Model {
     fn decide(
         &self,
         transaction: &Transaction,
-        at: u64,
-        writes: &mut BTreeMap<Bytes, Option<(Bytes, u64)>>,
+        at: Revision,
+        writes: &mut BTreeMap<Bytes, Option<(Bytes, LeaseId)>>,
     ) -> TransactionResult {
         let succeeded = self.all_hold(&transaction.when, at);
         let chosen = if succeeded { &transaction.then } else { &transaction.otherwise };
-        let revision = 0;
+        let revision = Revision::ZERO;
         let mut results = Vec::new();
         for operation in chosen {
             results.push(match operation {
@@ -548,7 +548,7 @@ impl Model {
     }
 
     /// Returns whether all comparisons hold at a revision.
-    fn all_hold(&self, when: &[Compare], at: u64) -> bool {
+    fn all_hold(&self, when: &[Compare], at: Revision) -> bool {
         when.iter().all(|compare| {
             let found = match &compare.keys {
                 CompareKeys::One(key) => self.at(key, at).into_iter().collect(),
@@ -570,7 +570,7 @@ impl Model {
 
     /// Returns the version of a key at a revision.
     #[must_use]
-    pub fn at(&self, key: &[u8], revision: u64) -> Option<KeyValue> {
+    pub fn at(&self, key: &[u8], revision: Revision) -> Option<KeyValue> {
         let versions = self.versions.get(key)?;
         let upto = versions.partition_point(|(at, _)| *at <= revision);
         versions[..upto].last().and_then(|(_, found)| found.clone())
@@ -578,7 +578,7 @@ impl Model {
 
     /// Returns the key-value pairs in a range at a revision, in key order.
     #[must_use]
-    pub fn range_at(&self, range: &KeyRange, revision: u64) -> Vec<KeyValue> {
+    pub fn range_at(&self, range: &KeyRange, revision: Revision) -> Vec<KeyValue> {
         if range.end.as_ref().is_some_and(|end| *end <= range.start) {
             return Vec::new();
         }
@@ -591,13 +591,13 @@ impl Model {
 
     /// Returns the expected result of a get served at `revision`.
     #[must_use]
-    pub fn read(&self, request: &GetRequest, revision: u64) -> Option<KeyValue> {
+    pub fn read(&self, request: &GetRequest, revision: Revision) -> Option<KeyValue> {
         self.at(&request.key, request.revision.unwrap_or(revision))
     }
 
     /// Returns the expected response to a range request served at `revision`.
     #[must_use]
-    pub fn read_range(&self, request: &RangeRequest, revision: u64) -> Response {
+    pub fn read_range(&self, request: &RangeRequest, revision: Revision) -> Response {
         let at = request.revision.unwrap_or(revision);
         let mut items = self.range_at(&request.range, at);
         if request.projection == Projection::Count {
@@ -620,7 +620,7 @@ impl Model {
 }
 
 /// Sets the revision of all write responses and nested transactions to `at`.
-fn dated(result: TransactionResult, at: u64) -> TransactionResult {
+fn dated(result: TransactionResult, at: Revision) -> TransactionResult {
     let TransactionResult { succeeded, mut results } = result;
     for response in &mut results {
         match response {
@@ -638,17 +638,24 @@ fn dated(result: TransactionResult, at: u64) -> TransactionResult {
 }
 
 fn satisfies(check: &Check, found: Option<&KeyValue>) -> bool {
-    let of = |number: fn(&KeyValue) -> u64| found.map_or(0, number);
     match check {
         Check::Exists => found.is_some(),
         Check::Absent => found.is_none(),
         Check::Value(relation, value) => {
             found.is_some_and(|found| relation.holds(&found.value, value))
         }
-        Check::Version(relation, version) => relation.holds(&of(|it| it.version), version),
-        Check::CreateRevision(relation, at) => relation.holds(&of(|it| it.create_revision), at),
-        Check::ModRevision(relation, at) => relation.holds(&of(|it| it.mod_revision), at),
-        Check::Lease(relation, lease) => relation.holds(&of(|it| it.lease), lease),
+        Check::Version(relation, version) => {
+            relation.holds(&found.map_or_default(|it| it.version), version)
+        }
+        Check::CreateRevision(relation, at) => {
+            relation.holds(&found.map_or_default(|it| it.create_revision), at)
+        }
+        Check::ModRevision(relation, at) => {
+            relation.holds(&found.map_or_default(|it| it.mod_revision), at)
+        }
+        Check::Lease(relation, lease) => {
+            relation.holds(&found.map_or_default(|it| it.lease), lease)
+        }
     }
 }
 

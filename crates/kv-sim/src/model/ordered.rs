@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use kv_types::{
-    Consistency, KeyValue, Nested, OrderedOperation, OrderedRead, OrderedTransaction, RangeRequest,
-    Response, TransactionResult, Update,
+    Consistency, KeyValue, LeaseId, Nested, OrderedOperation, OrderedRead, OrderedTransaction,
+    RangeRequest, Response, Revision, TransactionResult, Update,
 };
 
 use super::{Expected, Model};
@@ -12,7 +12,7 @@ use super::{Expected, Model};
 struct Execution<'a> {
     model: &'a mut Model,
     /// The revision before the transaction.
-    before: u64,
+    before: Revision,
     /// The values put so far, which are counted only if the transaction commits.
     values: Vec<Bytes>,
 }
@@ -66,7 +66,10 @@ impl Execution<'_> {
     }
 
     fn put(&mut self, update: &Update) -> Result<Response, Box<Expected>> {
-        if update.lease > 0 && !update.keep_lease && !self.model.has_lease(update.lease) {
+        if update.lease != LeaseId::NONE
+            && !update.keep_lease
+            && !self.model.has_lease(update.lease)
+        {
             return Err(Expected::LeaseNotFound.into());
         }
         let (previous, revision) = (self.model.current(&update.key), self.before + 1);

@@ -27,7 +27,7 @@ fn retried_write_applies_once_and_returns_original_response() {
     let first = model.apply(2, Some(&put(Some((1, 1)), "a")));
     assert_eq!(model.apply(3, Some(&put(None, "b"))).is_some(), first.is_some());
     assert_eq!(model.apply(4, Some(&put(Some((1, 1)), "a"))), first);
-    assert_eq!(model.revision(), 3);
+    assert_eq!(model.revision(), Revision(3));
     assert_eq!(model.current(b"k").map(|found| found.version), Some(2));
     assert_eq!(model.times_put(b"a"), 1);
     assert!(model.executed_untagged(&put(None, "b").operation).is_some());
@@ -43,13 +43,13 @@ fn old_revisions_stay_readable() {
     model.apply(1, Some(&put(None, "a")));
     model.apply(2, None);
     model.apply(3, Some(&put(None, "b")));
-    assert_eq!(model.at(b"k", 2).map(|found| found.value), Some("a".into()));
-    assert_eq!(model.at(b"k", 1), None);
+    assert_eq!(model.at(b"k", Revision(2)).map(|found| found.value), Some("a".into()));
+    assert_eq!(model.at(b"k", Revision(1)), None);
 }
 
 #[test]
 fn unknown_session_is_rejected() {
     let mut model = Model::new();
     assert_eq!(model.apply(1, Some(&put(Some((7, 1)), "a"))), Some(Expected::SessionExpired));
-    assert_eq!(model.revision(), 1);
+    assert_eq!(model.revision(), Revision(1));
 }

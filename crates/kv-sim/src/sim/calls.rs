@@ -5,7 +5,7 @@ use kv_node::auth::UserPass;
 use kv_replica::{Proposal, ReplicaInput};
 use kv_state::command;
 use kv_state::limits::Limits;
-use kv_types::{AdminRequest, AdminResponse, Fault, Outcome, Request, Response};
+use kv_types::{AdminRequest, AdminResponse, Fault, Outcome, Request, Response, Revision};
 
 use super::Sabotage;
 use super::event::Event;
@@ -109,7 +109,7 @@ impl World {
     }
 
     /// Checks that a revision reported as compacted is compacted in the model too.
-    fn check_compacted(&mut self, node: usize, requested: u64) {
+    fn check_compacted(&mut self, node: usize, requested: Revision) {
         self.counts.reads_compacted += 1;
         let oldest = self.checkers.model.oldest();
         if requested >= oldest && self.checkers.enabled() {
@@ -149,7 +149,7 @@ impl World {
             return;
         };
         let leader = machine.consensus.status().leader;
-        let checked = kv_state::validation::check(&Limits::default(), id.get(), &call.request);
+        let checked = kv_state::validation::check(&Limits::default(), id, &call.request);
         if let Err(error) = checked.and_then(|()| self.authorize_guest(node, &mut call)) {
             self.send_reply(node, via, call, Reply::Answered(Err(error)));
             return;

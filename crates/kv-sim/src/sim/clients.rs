@@ -10,6 +10,7 @@ use kv_types::{
     AdminRequest, AdminResponse, Consistency, Fault, Outcome, Request, Response, SessionTag,
     WriteOperation, WriteRequest,
 };
+use raft_core::NodeId;
 
 use super::Sabotage;
 use super::calls::{Call, Caller, Reply};
@@ -361,7 +362,7 @@ impl World {
                 let client = &mut self.clients[number];
                 let Some(running) = &client.lanes[lane].running else { return };
                 if let Fault::NotLeader { hint, .. } = &error {
-                    client.leader = hint.and_then(|id| usize::try_from(id - 1).ok());
+                    client.leader = hint.and_then(|id| usize::try_from(id.get() - 1).ok());
                 }
                 if let Fault::SessionExpired { .. } = &error
                     && let Request::Write(write) = &running.request
@@ -498,7 +499,7 @@ impl World {
 
     /// Returns the response to [`World::post`], if it has arrived. A broken connection is an unknown outcome.
     pub fn take_answer(&mut self) -> Option<Outcome<Response>> {
-        let node = u64::MAX;
+        let node = NodeId(std::num::NonZeroU64::MAX);
         match self.probe.take()? {
             Reply::Answered(answer) => Some(answer),
             Reply::ConnectionRefused => Some(Err(Fault::NoLeader { node })),

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use kv_state::command::{self, Command, Operation, RowScan, StateCheck};
 use kv_state::level::Level;
 use kv_types::{
-    AccessChange, BackupChange, BackupReport, Growing, Request, WriteOperation, WriteRequest,
+    AccessChange, BackupChange, BackupReport, Growing, Request, Revision, WriteOperation,
+    WriteRequest,
 };
 
 use super::calls::{Call, Caller};
@@ -83,14 +84,14 @@ impl Counts {
 }
 
 /// Moves, drops or gives up a hold. It is signed as a node would, since the run may have users.
-fn command_of_backup(random: &mut Random, revision: u64) -> Bytes {
-    let (name, position) = ((*random.pick(&["a", "b"])).to_owned(), random.between(1, revision));
+fn command_of_backup(random: &mut Random, revision: Revision) -> Bytes {
+    let (name, position) = ((*random.pick(&["a", "b"])).to_owned(), random.between(1, revision.0));
     let change = match random.between(0, 5) {
         0 => BackupChange::Drop { name },
-        1 => BackupChange::Release { upto: position },
+        1 => BackupChange::Release { upto: Revision(position) },
         _ => BackupChange::Report(Growing(BackupReport {
             name,
-            position,
+            position: Revision(position),
             ..BackupReport::default()
         })),
     };

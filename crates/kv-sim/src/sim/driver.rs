@@ -573,7 +573,7 @@ impl World {
             return;
         }
         if let ApplyDone::Applied(applied) = &done {
-            self.trace.event(&[21, applied.index.0, applied.state_hash, applied.revision]);
+            self.trace.event(&[21, applied.index.0, applied.state_hash, applied.revision.0]);
             let checked = self.checkers.applied(node, *applied);
             self.check(checked);
             self.check_level(node, applied);

@@ -208,7 +208,7 @@ impl World {
         if call.caller != Caller::Guest || call.command.is_some() {
             return Ok(());
         }
-        let node = self.nodes[node].id.get();
+        let node = self.nodes[node].id;
         let Some(pass) = UserPass::new(node, &machine.state_reader, GUEST) else {
             let reason = "there is no such user".to_owned();
             return Err(Fault::LoginRefused {

@@ -16,6 +16,7 @@ use kv_state::jobs::ApplyJob;
 use kv_state::level::Level;
 use kv_state::limits::Limits;
 use kv_state::{Applier, StateReader, identity};
+use kv_types::Revision;
 use lsm_store::Executor;
 use lsm_store::vfs::MemVfs;
 use raft_core::{
@@ -157,7 +158,7 @@ pub(super) struct Machine {
     /// The time until which the last compaction may still free space.
     pub(super) reclaims_until: u64,
     /// The newest revision it served.
-    pub(super) served: u64,
+    pub(super) served: Revision,
 }
 
 impl Machine {
@@ -380,7 +381,7 @@ impl Node {
             reads: Vec::new(),
             held: HeldWrites::default(),
             reclaims_until: 0,
-            served: 0,
+            served: Revision::ZERO,
         };
         Ok(Opened { machine, entries, repaired: report.mended })
     }

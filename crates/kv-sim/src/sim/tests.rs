@@ -1,7 +1,7 @@
 //! Violates each of the world's own checks by hand: bounds, responses, and recovery in the quiet phase.
 
 use kv_types::{Request, WriteOperation, WriteRequest};
-use raft_core::{LogIndex, MembershipChange, Micros, NodeChange, RoleKind, Term};
+use raft_core::{LogIndex, MembershipChange, Micros, NodeChange, NodeId, RoleKind, Term};
 
 use super::calls::{Call, Caller, Waiting};
 use super::network::LinkQuality;
@@ -182,7 +182,7 @@ fn i26_fires_on_a_duplicate_or_missing_response() {
     assert_failed(&world, "I26:");
 
     let (mut world, leader) = led();
-    let unknown = kv_types::Fault::NoLeader { node: 1 };
+    let unknown = kv_types::Fault::NoLeader { node: NodeId::new(1).unwrap() };
     world.answer(leader, Token(78), Err(unknown));
     assert_failed(&world, "I26:");
 }

@@ -11,8 +11,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_state::FIRST_REVISION;
-use kv_types::{Change, Fault, KeyRange, Request, Response, WatchRequest};
+use kv_types::{Change, Fault, KeyRange, Request, Response, Revision, WatchRequest};
 
 use super::calls::{Call, Caller, Reply};
 use super::event::Event;
@@ -36,7 +35,7 @@ pub(super) struct Watcher {
     ranges: Vec<KeyRange>,
     previous: bool,
     /// The revision up to which it has received everything. If `None`, it starts at the revision of a read.
-    seen: Option<u64>,
+    seen: Option<Revision>,
     /// Incremented on each step, so that stale events are dropped.
     serial: u64,
     /// The attempt that it waits for.
@@ -45,7 +44,7 @@ pub(super) struct Watcher {
 
 /// By revision: the distinct sequences of keys that watchers have received. Each covers only the watched ranges.
 #[derive(Debug, Default)]
-pub(super) struct EventOrder(BTreeMap<u64, Vec<Vec<Bytes>>>);
+pub(super) struct EventOrder(BTreeMap<Revision, Vec<Vec<Bytes>>>);
 
 impl EventOrder {
     /// Records the changes of one revision. Returns whether there was an earlier response to compare them with.
@@ -88,7 +87,7 @@ impl World {
             };
             let ranges = (0..2).map(&mut range).collect();
             let previous = random.chance(500);
-            let seen = random.chance(500).then_some(FIRST_REVISION);
+            let seen = random.chance(500).then_some(Revision::FIRST);
             self.watchers.push(Watcher { random, ranges, previous, seen, serial: 0, attempt: 0 });
             self.schedule(0, Event::Watcher { number, serial: 0 });
         }
@@ -125,7 +124,7 @@ impl World {
         {
             match self.sabotage {
                 Sabotage::ChangeDropped => drop(changes.pop()),
-                Sabotage::ChangeDuplicated => *revision -= 1,
+                Sabotage::ChangeDuplicated => *revision = *revision - 1,
                 Sabotage::ChangesReordered if node == 0 => {
                     changes.chunk_by_mut(|a, b| a.revision == b.revision).for_each(<[_]>::reverse);
                 }
@@ -181,7 +180,7 @@ impl World {
         &mut self,
         name: &str,
         request: &WatchRequest,
-        upto: u64,
+        upto: Revision,
         received: &[Change],
     ) {
         if !self.checkers.enabled() {
@@ -222,7 +221,7 @@ impl World {
         {
             let Some(machine) = &self.nodes[node].machine else { continue };
             let ranges = vec![KeyRange { start: Bytes::new(), end: None }];
-            let after = (self.checkers.model.oldest() - 1).max(FIRST_REVISION);
+            let after = (self.checkers.model.oldest() - 1).max(Revision::FIRST);
             let request = WatchRequest { ranges, after, previous: node % 2 == 0, wait_ms: 0 };
             let name = format!("a new watcher at node {node}");
             match machine.state_reader.changes_until(&request, None, None) {

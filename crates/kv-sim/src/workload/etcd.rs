@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use kv_types::{
-    Change, Check, Compare, CompareKeys, Import, KeyRange, KeyValue, Nested, OrderedOperation,
-    OrderedRead, OrderedTransaction, Projection, Relation, Transaction, TransactionOperation,
-    Update, WriteOperation, only,
+    Change, Check, Compare, CompareKeys, Import, KeyRange, KeyValue, LeaseId, Nested,
+    OrderedOperation, OrderedRead, OrderedTransaction, Projection, Relation, Revision, Transaction,
+    TransactionOperation, Update, WriteOperation, only,
 };
 
 use super::{PROJECTIONS, Workload};
@@ -34,7 +34,10 @@ impl Workload {
     fn guarded_write(&mut self, random: &mut Random) -> OrderedTransaction {
         let key = self.key(random);
         let seen = self.seen.get(&key).filter(|_| random.chance(700));
-        let check = Check::ModRevision(Relation::Equal, seen.map_or(0, |seen| seen.mod_revision));
+        let check = Check::ModRevision(
+            Relation::Equal,
+            seen.map_or(Revision::ZERO, |seen| seen.mod_revision),
+        );
         let write = if random.chance(250) {
             OrderedOperation::Delete(only(&key))
         } else {
@@ -59,7 +62,7 @@ impl Workload {
             TransactionOperation::DeleteRange { range } => OrderedOperation::Delete(range),
             TransactionOperation::Get { key } => OrderedOperation::Read(read_all(only(&key))),
             TransactionOperation::Range { range, limit, reverse, projection } => {
-                let recent = (self.revision + 2).saturating_sub(random.below(20)).max(1);
+                let recent = (self.revision + 2 - random.below(20)).max(Revision::FIRST);
                 let revision = random.chance(300).then_some(recent);
                 OrderedOperation::Read(OrderedRead { range, revision, limit, reverse, projection })
             }
@@ -100,7 +103,7 @@ impl Workload {
 
     /// Returns a step of a migration. The store refuses it if it is not empty or not at the expected revision.
     pub(super) fn migration(&mut self, random: &mut Random) -> WriteOperation {
-        let after = self.revision.max(1);
+        let after = self.revision.max(Revision(1));
         if random.chance(400) {
             return WriteOperation::RaiseRevision { revision: after + random.between(1, 50) };
         }
@@ -119,14 +122,14 @@ impl Workload {
                         create_revision: before.map_or(revision, |it| it.create_revision),
                         mod_revision: revision,
                         version: before.map_or(1, |it| it.version + 1),
-                        lease: self.leases.first().copied().unwrap_or(0),
+                        lease: self.leases.first().copied().unwrap_or(LeaseId::NONE),
                     }),
                 };
                 changes.push(Change { revision, key, now, previous: None });
             }
         }
-        let oldest = if random.chance(200) { random.between(1, revision) } else { 1 };
-        WriteOperation::Import(Import { after, changes, revision, oldest })
+        let oldest = if random.chance(200) { random.between(1, revision.0) } else { 1 };
+        WriteOperation::Import(Import { after, changes, revision, oldest: Revision(oldest) })
     }
 }
 

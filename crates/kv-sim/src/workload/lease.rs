@@ -3,20 +3,20 @@
 //! Renewals come from a separate client, so that they continue while writes are blocked. The other client grants the
 //! same few ids repeatedly, so that a grant often directly follows an expiry or a revocation.
 
-use kv_types::{AdminRequest, Request, WriteOperation, WriteRequest};
+use kv_types::{AdminRequest, LeaseId, Request, WriteOperation, WriteRequest};
 
 use crate::sim::random::Random;
 
 /// The lease ids and their TTLs in milliseconds. The ids exceed any log index, so they never collide with assigned ids.
 /// An id always has the same TTL, so the lifetime guaranteed for one lease also holds for any later lease with that id.
-pub const CHOSEN_LEASES: [(u64, u64); 3] =
-    [(1 << 32, 600), ((1 << 32) + 1, 1_000), ((1 << 32) + 2, 1_800)];
+pub const CHOSEN_LEASES: [(LeaseId, u64); 3] =
+    [(LeaseId(1 << 32), 600), (LeaseId((1 << 32) + 1), 1_000), (LeaseId((1 << 32) + 2), 1_800)];
 
 /// A client that grants and revokes the leases.
 #[derive(Clone, Debug, Default)]
 pub struct Granter {
     /// The lease of the last request, if that was a revocation.
-    revoked: Option<(u64, u64)>,
+    revoked: Option<(LeaseId, u64)>,
 }
 
 impl Granter {

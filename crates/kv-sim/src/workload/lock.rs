@@ -6,8 +6,9 @@
 
 use bytes::Bytes;
 use kv_types::{
-    AdminRequest, Check, Compare, CompareKeys, Consistency, KeyRange, Projection, RangeRequest,
-    Relation, Request, Response, Transaction, TransactionOperation, WriteOperation, WriteRequest,
+    AdminRequest, Check, Compare, CompareKeys, Consistency, KeyRange, LeaseId, Projection,
+    RangeRequest, Relation, Request, Response, Revision, Transaction, TransactionOperation,
+    WriteOperation, WriteRequest,
 };
 
 use crate::sim::random::Random;
@@ -36,9 +37,9 @@ pub struct Locker {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     Outside,
-    Leased { lease: u64 },
-    InLine { lease: u64, fence: u64 },
-    Holding { lease: u64, fence: u64 },
+    Leased { lease: LeaseId },
+    InLine { lease: LeaseId, fence: Revision },
+    Holding { lease: LeaseId, fence: Revision },
 }
 
 impl Locker {
@@ -83,7 +84,7 @@ impl Locker {
                 let check = Check::CreateRevision(Relation::Equal, fence);
                 let when = vec![compare(&place(lease), check)];
                 let when = if self.is_fenced { when } else { Vec::new() };
-                let then = vec![self.put(GUARDED.into(), 0, fence.to_string())];
+                let then = vec![self.put(GUARDED.into(), LeaseId::NONE, fence.to_string())];
                 let otherwise = vec![TransactionOperation::Get { key: GUARDED.into() }];
                 write(WriteOperation::Transaction(Transaction { when, then, otherwise }))
             }
@@ -132,7 +133,7 @@ impl Locker {
     }
 
     /// Returns a put of a unique value that starts with `about`.
-    fn put(&mut self, key: Bytes, lease: u64, about: String) -> TransactionOperation {
+    fn put(&mut self, key: Bytes, lease: LeaseId, about: String) -> TransactionOperation {
         self.values += 1;
         let value = format!("{about}-c{}-{}", self.client, self.values).into();
         TransactionOperation::Put { key, value, lease, return_previous: false }
@@ -141,12 +142,12 @@ impl Locker {
 
 /// Returns the fencing token that a value was written with.
 #[must_use]
-pub fn fence_of(value: &[u8]) -> Option<u64> {
+pub fn fence_of(value: &[u8]) -> Option<Revision> {
     let digits = value.split(|byte| *byte == b'-').next()?;
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
-fn place(lease: u64) -> Bytes {
+fn place(lease: LeaseId) -> Bytes {
     format!("{}{lease:016x}", LINE[0]).into()
 }
 

@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_types::{
-    AdminRequest, Condition, Consistency, GetRequest, Growing, KeyRange, KeyValue, Projection,
-    RangeRequest, Request, Response, Update, WriteOperation, WriteRequest,
+    AdminRequest, Condition, Consistency, GetRequest, Growing, KeyRange, KeyValue, LeaseId,
+    Projection, RangeRequest, Request, Response, Revision, Update, WriteOperation, WriteRequest,
 };
 
 use self::lease::{CHOSEN_LEASES, Granter, Renewer};
@@ -78,9 +78,9 @@ pub struct Workload {
     mix: Mix,
     values: u64,
     seen: BTreeMap<Bytes, KeyValue>,
-    revision: u64,
+    revision: Revision,
     /// The leases granted to this client, newest first. Some may have expired or been revoked.
-    leases: Vec<u64>,
+    leases: Vec<LeaseId>,
 }
 
 impl Workload {
@@ -95,14 +95,14 @@ impl Workload {
             mix,
             values: 0,
             seen: BTreeMap::new(),
-            revision: 0,
+            revision: Revision::ZERO,
             leases: Vec::new(),
         }
     }
 
     /// Records the revision, key-value pairs and leases in a response for use in later requests.
     pub fn learn(&mut self, response: &Response) {
-        let (revision, seen): (u64, &[KeyValue]) = match response {
+        let (revision, seen): (Revision, &[KeyValue]) = match response {
             Response::Value { revision, found } => (*revision, found.as_slice()),
             Response::Refused { revision, current } => (*revision, current.as_slice()),
             Response::Page { revision, items, .. } => (*revision, items),
@@ -116,9 +116,9 @@ impl Workload {
             Response::Lease { lease, .. } => {
                 self.leases.truncate(LEASES_MAX - 1);
                 self.leases.insert(0, *lease);
-                (0, &[])
+                (Revision::ZERO, &[])
             }
-            _ => (0, &[]),
+            _ => (Revision::ZERO, &[]),
         };
         self.revision = self.revision.max(revision);
         for found in seen.iter().filter(|found| !found.value.is_empty()) {
@@ -161,9 +161,9 @@ impl Workload {
             }
             3 => write(WriteOperation::DeleteRange { range: self.key_range(random) }),
             5 => read(key, None, Consistency::Stale { max_age_ms: None }),
-            6 if self.revision > 0 => {
-                let revision = random.between(1, self.revision);
-                read(key, Some(revision), Consistency::Linearizable)
+            6 if self.revision > Revision::ZERO => {
+                let revision = random.between(1, self.revision.0);
+                read(key, Some(Revision(revision)), Consistency::Linearizable)
             }
             7 => Request::Range(RangeRequest {
                 range: self.key_range(random),
@@ -174,10 +174,10 @@ impl Workload {
                 consistency: Consistency::Linearizable,
             }),
             8 => write(WriteOperation::Transaction(self.transaction(random))),
-            9 if self.revision > 0 => {
+            9 if self.revision > Revision::ZERO => {
                 let kept_max = *random.pick(&[1, 30, 300]);
                 let kept = random.below(kept_max);
-                let revision = self.revision.saturating_sub(kept).max(1);
+                let revision = (self.revision - kept).max(Revision::FIRST);
                 write(WriteOperation::Compact { revision })
             }
             10 => self.about_leases(random),
@@ -229,11 +229,15 @@ impl Workload {
     }
 
     /// Picks the lease to attach a key to, most often 0 (no lease).
-    fn lease(&self, random: &mut Random) -> u64 {
+    fn lease(&self, random: &mut Random) -> LeaseId {
         if self.mix.chosen_leases && random.chance(150) {
             return random.pick(&CHOSEN_LEASES).0;
         }
-        if self.leases.is_empty() || random.chance(600) { 0 } else { *random.pick(&self.leases) }
+        if self.leases.is_empty() || random.chance(600) {
+            LeaseId::NONE
+        } else {
+            *random.pick(&self.leases)
+        }
     }
 
     fn condition(&self, key: &Bytes, random: &mut Random) -> Condition {

@@ -5,7 +5,8 @@
 
 use bytes::Bytes;
 use kv_types::{
-    Check, Compare, CompareKeys, KeyRange, Nested, Relation, Transaction, TransactionOperation,
+    Check, Compare, CompareKeys, KeyRange, LeaseId, Nested, Relation, Revision, Transaction,
+    TransactionOperation,
 };
 
 use super::{PROJECTIONS, Workload};
@@ -48,9 +49,14 @@ impl Workload {
             1 => Check::Absent,
             2 => Check::Value(relation, seen.map_or("nothing".into(), |seen| seen.value.clone())),
             3 => Check::Version(relation, seen.map_or(0, |seen| seen.version)),
-            4 => Check::CreateRevision(relation, seen.map_or(0, |seen| seen.create_revision)),
-            5 => Check::ModRevision(relation, seen.map_or(0, |seen| seen.mod_revision)),
-            _ => Check::Lease(relation, seen.map_or(0, |seen| seen.lease)),
+            4 => Check::CreateRevision(
+                relation,
+                seen.map_or(Revision::ZERO, |seen| seen.create_revision),
+            ),
+            5 => {
+                Check::ModRevision(relation, seen.map_or(Revision::ZERO, |seen| seen.mod_revision))
+            }
+            _ => Check::Lease(relation, seen.map_or(LeaseId::NONE, |seen| seen.lease)),
         };
         let keys = match random.chance(200) {
             true => CompareKeys::Range(self.key_range(random)),
@@ -127,6 +133,7 @@ impl Workload {
 mod tests {
     use kv_state::limits::Limits;
     use kv_types::{Request, WriteOperation, WriteRequest};
+    use raft_core::NodeId;
 
     use super::*;
     use crate::sim::plan::Plan;
@@ -140,7 +147,11 @@ mod tests {
                 let operation = WriteOperation::Transaction(workload.transaction(&mut random));
                 let request = Request::Write(WriteRequest { tag: None, operation });
                 assert_eq!(
-                    kv_state::validation::check(&Limits::default(), 1, &request),
+                    kv_state::validation::check(
+                        &Limits::default(),
+                        NodeId::new(1).unwrap(),
+                        &request
+                    ),
                     Ok(()),
                     "{request:?}"
                 );

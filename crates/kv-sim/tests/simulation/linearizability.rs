@@ -8,8 +8,8 @@ use bytes::Bytes;
 use kv_sim::history::{ClientId, History, Moment, Operation, OperationId, Outcome};
 use kv_sim::linearizability::{Checked, Violation, check};
 use kv_types::{
-    Condition, Consistency, GetRequest, KeyRange, KeyValue, Projection, RangeRequest, Request,
-    Response, WriteOperation, WriteRequest,
+    Condition, Consistency, GetRequest, KeyRange, KeyValue, LeaseId, Projection, RangeRequest,
+    Request, Response, Revision, WriteOperation, WriteRequest,
 };
 use rand_pcg::Pcg64Mcg;
 use rand_pcg::rand_core::{Rng, SeedableRng};
@@ -55,11 +55,11 @@ fn range() -> Request {
     })
 }
 
-const fn written(revision: u64) -> Response {
+const fn written(revision: Revision) -> Response {
     Response::Written { revision, previous: None }
 }
 
-const fn deleted(revision: u64, count: u64) -> Response {
+const fn deleted(revision: Revision, count: u64) -> Response {
     Response::Deleted { revision, count, previous: None }
 }
 
@@ -67,14 +67,14 @@ fn held(key: &str, value: &str, created: u64, modified: u64, version: u64) -> Ke
     KeyValue {
         key: Bytes::copy_from_slice(key.as_bytes()),
         value: Bytes::copy_from_slice(value.as_bytes()),
-        create_revision: created,
-        mod_revision: modified,
+        create_revision: Revision(created),
+        mod_revision: Revision(modified),
         version,
-        lease: 0,
+        lease: LeaseId::NONE,
     }
 }
 
-const fn value(revision: u64, found: Option<KeyValue>) -> Response {
+const fn value(revision: Revision, found: Option<KeyValue>) -> Response {
     Response::Value { revision, found }
 }
 
@@ -97,14 +97,14 @@ fn an_empty_history_passes() {
 #[test]
 fn writes_and_reads_one_after_the_other_pass() {
     let mut history = History::new();
-    call(&mut history, get("k"), value(0, None));
-    call(&mut history, put("k", "1"), written(1));
-    call(&mut history, get("k"), value(1, Some(held("k", "1", 1, 1, 1))));
-    call(&mut history, put("k", "2"), written(2));
-    call(&mut history, delete("k"), deleted(3, 1));
-    call(&mut history, delete("k"), deleted(3, 0));
-    call(&mut history, put("k", "3"), written(4));
-    call(&mut history, get("k"), value(4, Some(held("k", "3", 4, 4, 1))));
+    call(&mut history, get("k"), value(Revision::ZERO, None));
+    call(&mut history, put("k", "1"), written(Revision(1)));
+    call(&mut history, get("k"), value(Revision(1), Some(held("k", "1", 1, 1, 1))));
+    call(&mut history, put("k", "2"), written(Revision(2)));
+    call(&mut history, delete("k"), deleted(Revision(3), 1));
+    call(&mut history, delete("k"), deleted(Revision(3), 0));
+    call(&mut history, put("k", "3"), written(Revision(4)));
+    call(&mut history, get("k"), value(Revision(4), Some(held("k", "3", 4, 4, 1))));
     let checked = check(&history).expect("a sequential history of a correct store");
     assert_eq!((checked.answered, checked.unknown, checked.keys), (8, 0, 1));
 }
@@ -112,18 +112,18 @@ fn writes_and_reads_one_after_the_other_pass() {
 #[test]
 fn a_stale_read_fails() {
     let mut history = History::new();
-    call(&mut history, put("k", "1"), written(1));
-    call(&mut history, put("k", "2"), written(2));
-    call(&mut history, get("k"), value(1, Some(held("k", "1", 1, 1, 1))));
+    call(&mut history, put("k", "1"), written(Revision(1)));
+    call(&mut history, put("k", "2"), written(Revision(2)));
+    call(&mut history, get("k"), value(Revision(1), Some(held("k", "1", 1, 1, 1))));
     assert_matches!(violation(&history), Violation::RealTime { .. }, "{}", violation(&history));
 }
 
 #[test]
 fn a_stale_read_that_claims_a_fresh_revision_fails() {
     let mut history = History::new();
-    call(&mut history, put("k", "1"), written(1));
-    call(&mut history, put("k", "2"), written(2));
-    call(&mut history, get("k"), value(2, Some(held("k", "1", 1, 1, 1))));
+    call(&mut history, put("k", "1"), written(Revision(1)));
+    call(&mut history, put("k", "2"), written(Revision(2)));
+    call(&mut history, get("k"), value(Revision(2), Some(held("k", "1", 1, 1, 1))));
     assert_matches!(
         violation(&history),
         Violation::NotLinearizable { .. },
@@ -134,13 +134,16 @@ fn a_stale_read_that_claims_a_fresh_revision_fails() {
 
 #[test]
 fn a_read_overlapping_a_write_may_see_either_side() {
-    for seen in [value(1, Some(held("k", "1", 1, 1, 1))), value(2, Some(held("k", "2", 1, 2, 2)))] {
+    for seen in [
+        value(Revision(1), Some(held("k", "1", 1, 1, 1))),
+        value(Revision(2), Some(held("k", "2", 1, 2, 2))),
+    ] {
         let mut history = History::new();
-        call(&mut history, put("k", "1"), written(1));
+        call(&mut history, put("k", "1"), written(Revision(1)));
         let write = history.invoke(A, put("k", "2"));
         let read = history.invoke(B, get("k"));
         history.answer(read, seen);
-        history.answer(write, written(2));
+        history.answer(write, written(Revision(2)));
         check(&history).expect("the read overlaps the write");
     }
 }
@@ -148,11 +151,11 @@ fn a_read_overlapping_a_write_may_see_either_side() {
 #[test]
 fn a_lost_update_fails() {
     let mut history = History::new();
-    call(&mut history, put("k", "1"), written(1));
-    let a = history.invoke(A, put_if("k", "a", Condition::Revision(1)));
-    let b = history.invoke(B, put_if("k", "b", Condition::Revision(1)));
-    history.answer(a, written(2));
-    history.answer(b, written(3));
+    call(&mut history, put("k", "1"), written(Revision(1)));
+    let a = history.invoke(A, put_if("k", "a", Condition::Revision(Revision(1))));
+    let b = history.invoke(B, put_if("k", "b", Condition::Revision(Revision(1))));
+    history.answer(a, written(Revision(2)));
+    history.answer(b, written(Revision(3)));
     assert_matches!(
         violation(&history),
         Violation::NotLinearizable { .. },
@@ -164,9 +167,9 @@ fn a_lost_update_fails() {
 #[test]
 fn an_acknowledged_write_that_is_gone_fails() {
     let mut history = History::new();
-    call(&mut history, put("k", "1"), written(1));
-    call(&mut history, put("k", "2"), written(2));
-    call(&mut history, get("k"), value(3, Some(held("k", "1", 1, 1, 1))));
+    call(&mut history, put("k", "1"), written(Revision(1)));
+    call(&mut history, put("k", "2"), written(Revision(2)));
+    call(&mut history, get("k"), value(Revision(3), Some(held("k", "1", 1, 1, 1))));
     assert_matches!(
         violation(&history),
         Violation::NotLinearizable { .. },
@@ -178,9 +181,9 @@ fn an_acknowledged_write_that_is_gone_fails() {
 #[test]
 fn a_write_that_applies_twice_fails() {
     let mut history = History::new();
-    call(&mut history, put("k", "1"), written(1));
-    call(&mut history, put("k", "2"), written(2));
-    call(&mut history, get("k"), value(3, Some(held("k", "1", 1, 3, 3))));
+    call(&mut history, put("k", "1"), written(Revision(1)));
+    call(&mut history, put("k", "2"), written(Revision(2)));
+    call(&mut history, get("k"), value(Revision(3), Some(held("k", "1", 1, 3, 3))));
     assert_matches!(violation(&history), Violation::AppliedTwice { .. }, "{}", violation(&history));
 }
 
@@ -189,18 +192,18 @@ fn an_unknown_write_that_applies_twice_fails() {
     let mut history = History::new();
     let lost = history.invoke(B, put("k", "lost"));
     history.give_up(lost);
-    call(&mut history, get("k"), value(1, Some(held("k", "lost", 1, 1, 1))));
-    call(&mut history, put("k", "1"), written(2));
-    call(&mut history, get("k"), value(3, Some(held("k", "lost", 1, 3, 3))));
+    call(&mut history, get("k"), value(Revision(1), Some(held("k", "lost", 1, 1, 1))));
+    call(&mut history, put("k", "1"), written(Revision(2)));
+    call(&mut history, get("k"), value(Revision(3), Some(held("k", "lost", 1, 3, 3))));
     assert_matches!(violation(&history), Violation::AppliedTwice { .. }, "{}", violation(&history));
 }
 
 #[test]
 fn a_double_application_that_only_the_version_shows_fails() {
     let mut history = History::new();
-    call(&mut history, put("k", "1"), written(1));
-    call(&mut history, put("k", "2"), written(3));
-    call(&mut history, get("k"), value(3, Some(held("k", "2", 1, 3, 3))));
+    call(&mut history, put("k", "1"), written(Revision(1)));
+    call(&mut history, put("k", "2"), written(Revision(3)));
+    call(&mut history, get("k"), value(Revision(3), Some(held("k", "2", 1, 3, 3))));
     assert_matches!(
         violation(&history),
         Violation::NotLinearizable { .. },
@@ -212,9 +215,9 @@ fn a_double_application_that_only_the_version_shows_fails() {
 #[test]
 fn a_resurrected_delete_fails() {
     let mut history = History::new();
-    call(&mut history, put("k", "1"), written(1));
-    call(&mut history, delete("k"), deleted(2, 1));
-    call(&mut history, get("k"), value(2, Some(held("k", "1", 1, 1, 1))));
+    call(&mut history, put("k", "1"), written(Revision(1)));
+    call(&mut history, delete("k"), deleted(Revision(2), 1));
+    call(&mut history, get("k"), value(Revision(2), Some(held("k", "1", 1, 1, 1))));
     assert_matches!(
         violation(&history),
         Violation::NotLinearizable { .. },
@@ -228,7 +231,7 @@ fn a_write_promised_to_have_no_effect_but_seen_fails() {
     let mut history = History::new();
     let denied = history.invoke(B, put("k", "denied"));
     history.no_effect(denied);
-    call(&mut history, get("k"), value(1, Some(held("k", "denied", 1, 1, 1))));
+    call(&mut history, get("k"), value(Revision(1), Some(held("k", "denied", 1, 1, 1))));
     let Violation::NeverWritten { denied, .. } = violation(&history) else {
         panic!("{}", violation(&history));
     };
@@ -240,12 +243,12 @@ fn an_unknown_write_may_take_effect_late_or_never() {
     let mut history = History::new();
     let lost = history.invoke(B, put("k", "lost"));
     history.give_up(lost);
-    call(&mut history, get("k"), value(0, None));
-    call(&mut history, put("k", "1"), written(1));
+    call(&mut history, get("k"), value(Revision::ZERO, None));
+    call(&mut history, put("k", "1"), written(Revision(1)));
     check(&history).expect("it never takes effect");
-    call(&mut history, get("k"), value(2, Some(held("k", "lost", 1, 2, 2))));
+    call(&mut history, get("k"), value(Revision(2), Some(held("k", "lost", 1, 2, 2))));
     check(&history).expect("it takes effect late");
-    call(&mut history, get("k"), value(1, Some(held("k", "1", 1, 1, 1))));
+    call(&mut history, get("k"), value(Revision(1), Some(held("k", "1", 1, 1, 1))));
     violation(&history);
 }
 
@@ -254,32 +257,32 @@ fn an_unknown_write_explains_a_version_but_only_once() {
     let mut history = History::new();
     let lost = history.invoke(B, put("k", "lost"));
     history.give_up(lost);
-    call(&mut history, put("k", "1"), written(2));
-    call(&mut history, get("k"), value(2, Some(held("k", "1", 1, 2, 2))));
+    call(&mut history, put("k", "1"), written(Revision(2)));
+    call(&mut history, get("k"), value(Revision(2), Some(held("k", "1", 1, 2, 2))));
     check(&history).expect("the lost write came first and was overwritten");
-    call(&mut history, put("k", "2"), written(5));
-    call(&mut history, get("k"), value(5, Some(held("k", "2", 1, 5, 4))));
+    call(&mut history, put("k", "2"), written(Revision(5)));
+    call(&mut history, get("k"), value(Revision(5), Some(held("k", "2", 1, 5, 4))));
     violation(&history);
 }
 
 #[test]
 fn an_unknown_delete_explains_an_absence() {
     let mut history = History::new();
-    call(&mut history, put("k", "1"), written(1));
+    call(&mut history, put("k", "1"), written(Revision(1)));
     let lost = history.invoke(B, delete("k"));
     history.give_up(lost);
-    call(&mut history, get("k"), value(2, None));
+    call(&mut history, get("k"), value(Revision(2), None));
     check(&history).expect("the lost delete took effect");
-    call(&mut history, put("k", "2"), written(3));
-    call(&mut history, get("k"), value(4, None));
+    call(&mut history, put("k", "2"), written(Revision(3)));
+    call(&mut history, get("k"), value(Revision(4), None));
     violation(&history);
 }
 
 #[test]
 fn an_unknown_write_cannot_take_effect_before_it_began() {
     let mut history = History::new();
-    call(&mut history, put("k", "1"), written(1));
-    call(&mut history, get("k"), value(2, None));
+    call(&mut history, put("k", "1"), written(Revision(1)));
+    call(&mut history, get("k"), value(Revision(2), None));
     let lost = history.invoke(B, delete("k"));
     history.give_up(lost);
     violation(&history);
@@ -290,18 +293,18 @@ fn two_puts_if_absent_that_both_win_fail() {
     let mut history = History::new();
     let a = history.invoke(A, put_if("k", "a", Condition::Absent));
     let b = history.invoke(B, put_if("k", "b", Condition::Absent));
-    history.answer(a, written(1));
-    history.answer(b, written(2));
+    history.answer(a, written(Revision(1)));
+    history.answer(b, written(Revision(2)));
     violation(&history);
 }
 
 #[test]
 fn a_refusal_must_agree_with_its_condition() {
     let mut history = History::new();
-    call(&mut history, put("k", "1"), written(1));
+    call(&mut history, put("k", "1"), written(Revision(1)));
     let current = Some(held("k", "1", 1, 1, 1));
     let request = put_if("k", "2", Condition::Value("1".into()));
-    call(&mut history, request, Response::Refused { revision: 1, current });
+    call(&mut history, request, Response::Refused { revision: Revision(1), current });
     assert_matches!(violation(&history), Violation::Nonsense { .. }, "{}", violation(&history));
 }
 
@@ -310,11 +313,11 @@ fn two_writes_with_one_revision_fail() {
     let mut history = History::new();
     let a = history.invoke(A, put("a", "1"));
     let b = history.invoke(B, put("b", "1"));
-    history.answer(a, written(1));
-    history.answer(b, written(1));
+    history.answer(a, written(Revision(1)));
+    history.answer(b, written(Revision(1)));
     assert_matches!(
         violation(&history),
-        Violation::SameRevision { revision: 1, .. },
+        Violation::SameRevision { revision: Revision(1), .. },
         "{}",
         violation(&history)
     );
@@ -323,25 +326,25 @@ fn two_writes_with_one_revision_fail() {
 #[test]
 fn reads_of_two_keys_that_contradict_real_time_fail() {
     let mut history = History::new();
-    call(&mut history, put("a", "1"), written(1));
-    call(&mut history, put("b", "1"), written(2));
-    call(&mut history, get("a"), value(1, Some(held("a", "1", 1, 1, 1))));
+    call(&mut history, put("a", "1"), written(Revision(1)));
+    call(&mut history, put("b", "1"), written(Revision(2)));
+    call(&mut history, get("a"), value(Revision(1), Some(held("a", "1", 1, 1, 1))));
     assert_matches!(violation(&history), Violation::RealTime { .. }, "{}", violation(&history));
 }
 
 #[test]
 fn a_range_read_sees_one_revision_of_all_keys() {
     let mut history = History::new();
-    call(&mut history, put("a", "1"), written(1));
+    call(&mut history, put("a", "1"), written(Revision(1)));
     let slow = history.invoke(B, range());
-    call(&mut history, put("b", "1"), written(2));
-    call(&mut history, put("a", "2"), written(3));
+    call(&mut history, put("b", "1"), written(Revision(2)));
+    call(&mut history, put("a", "2"), written(Revision(3)));
     let mut torn = history.clone();
     let items = vec![held("a", "1", 1, 1, 1), held("b", "1", 2, 2, 1)];
-    history.answer(slow, Response::Page { revision: 2, items, more: false });
+    history.answer(slow, Response::Page { revision: Revision(2), items, more: false });
     check(&history).expect("as of revision 2");
     let items = vec![held("a", "2", 1, 3, 2)];
-    torn.answer(slow, Response::Page { revision: 3, items, more: false });
+    torn.answer(slow, Response::Page { revision: Revision(3), items, more: false });
     violation(&torn);
 }
 
@@ -349,11 +352,11 @@ fn a_range_read_sees_one_revision_of_all_keys() {
 fn a_stale_read_marked_as_stale_passes_but_must_be_a_state_that_was() {
     let stale = || get_with("k", Consistency::Stale { max_age_ms: None });
     let mut history = History::new();
-    call(&mut history, put("k", "1"), written(1));
-    call(&mut history, put("k", "2"), written(2));
-    call(&mut history, stale(), value(1, Some(held("k", "1", 1, 1, 1))));
+    call(&mut history, put("k", "1"), written(Revision(1)));
+    call(&mut history, put("k", "2"), written(Revision(2)));
+    call(&mut history, stale(), value(Revision(1), Some(held("k", "1", 1, 1, 1))));
     check(&history).expect("a state that was");
-    call(&mut history, stale(), value(2, Some(held("k", "1", 1, 1, 1))));
+    call(&mut history, stale(), value(Revision(2), Some(held("k", "1", 1, 1, 1))));
     violation(&history);
 }
 
@@ -361,8 +364,8 @@ fn a_stale_read_marked_as_stale_passes_but_must_be_a_state_that_was() {
 fn a_stale_read_cannot_see_the_future() {
     let mut history = History::new();
     let read = history.invoke(A, get_with("k", Consistency::Stale { max_age_ms: None }));
-    history.answer(read, value(1, Some(held("k", "1", 1, 1, 1))));
-    call(&mut history, put("k", "1"), written(1));
+    history.answer(read, value(Revision(1), Some(held("k", "1", 1, 1, 1))));
+    call(&mut history, put("k", "1"), written(Revision(1)));
     violation(&history);
 }
 
@@ -404,7 +407,7 @@ fn agrees_with_trying_every_order() {
 /// The single-key store that generates the random histories.
 #[derive(Clone, Default, PartialEq)]
 struct Store {
-    revision: u64,
+    revision: Revision,
     held: Option<KeyValue>,
 }
 
@@ -419,7 +422,7 @@ impl Store {
     }
 
     /// Executes at `revision`, if it writes.
-    fn execute(&mut self, request: &Request, revision: u64) -> Response {
+    fn execute(&mut self, request: &Request, revision: Revision) -> Response {
         match request {
             Request::Get(_) => {
                 Response::Value { revision: self.revision, found: self.held.clone() }
@@ -442,7 +445,7 @@ impl Store {
                         create_revision,
                         mod_revision: revision,
                         version,
-                        lease: 0,
+                        lease: LeaseId::NONE,
                     });
                     self.revision = revision;
                     written(revision)
@@ -526,7 +529,7 @@ fn random_request(random: &mut Pcg64Mcg, store: &Store, number: usize, shared: u
         2 => store
             .held
             .as_ref()
-            .map_or(Condition::Revision(1), |h| Condition::Revision(h.mod_revision)),
+            .map_or(Condition::Revision(Revision(1)), |h| Condition::Revision(h.mod_revision)),
         _ => Condition::Always,
     };
     match below(random, 10) {
@@ -551,7 +554,7 @@ fn falsify(history: &History, random: &mut Pcg64Mcg) -> Option<History> {
     let victim = candidates[usize::try_from(below(random, candidates.len() as u64)).unwrap()].id;
     let other = &candidates[usize::try_from(below(random, candidates.len() as u64)).unwrap()];
     let shift = [0, 20, 40][usize::try_from(below(random, 3)).unwrap()];
-    let change = |revision: &mut u64| *revision = revision.saturating_sub(shift);
+    let change = |revision: &mut Revision| *revision = *revision - shift;
     let mut events: Vec<(Moment, OperationId, bool)> = Vec::new();
     for operation in history.operations() {
         events.push((operation.invoked, operation.id, true));
@@ -600,7 +603,7 @@ fn try_every_order(history: &History) -> bool {
         Outcome::NoEffect => false,
     };
     let operations: Vec<_> = history.operations().iter().filter(relevant).collect();
-    let mut revisions: Vec<u64> = Vec::new();
+    let mut revisions: Vec<Revision> = Vec::new();
     for operation in &operations {
         if let Outcome::Answered(response) = &operation.outcome {
             let found = match response {
@@ -623,7 +626,7 @@ fn extend(
     operations: &[&Operation],
     placed: &mut Vec<bool>,
     store: &Store,
-    revisions: &[u64],
+    revisions: &[Revision],
 ) -> bool {
     let left: Vec<_> = (0..operations.len()).filter(|&o| !placed[o]).collect();
     if left.iter().all(|&o| operations[o].outcome == Outcome::Unknown) {
@@ -660,16 +663,16 @@ fn extend(
                     let mut after = store.clone();
                     after.revision = if writes { *revision - 1 } else { *revision };
                     if after.execute(&operation.request, *revision) == *response {
-                        attempts.push((after, *revision));
+                        attempts.push((after, revision.0));
                     }
                 }
             }
             Outcome::Unknown => {
-                let mut possible: Vec<u64> = revisions.to_vec();
-                possible.push(store.revision + 1);
-                for revision in possible.into_iter().filter(|&r| r > store.revision) {
+                let mut possible: Vec<u64> = revisions.iter().map(|it| it.0).collect();
+                possible.push((store.revision + 1).0);
+                for revision in possible.into_iter().filter(|&r| r > store.revision.0) {
                     let mut after = store.clone();
-                    after.execute(&operation.request, revision);
+                    after.execute(&operation.request, Revision(revision));
                     attempts.push((after, revision));
                 }
             }

@@ -2,7 +2,7 @@
 
 use std::{ops::Bound, sync::Arc};
 
-use kv_types::{AccessChange, Fault, KeyRange, RESTORE_MARKER, RestoreMode};
+use kv_types::{AccessChange, Fault, KeyRange, LeaseId, RESTORE_MARKER, RestoreMode, Revision};
 use lsm_store::Run;
 
 use crate::{
@@ -116,7 +116,7 @@ impl Applier {
     }
 
     /// Takes one seek per permitted range, however many keys the lease has.
-    fn may_write_keys_of(&self, run: &Run, lease: u64) -> Result<bool, ApplyError> {
+    fn may_write_keys_of(&self, run: &Run, lease: LeaseId) -> Result<bool, ApplyError> {
         let (first, end) = (attachment(lease, b""), attachments_end(lease));
         let mut iter = run.iter(META, Bound::Included(&first), Bound::Excluded(&end))?;
         let mut is_valid = iter.seek_to_first()?;
@@ -145,7 +145,7 @@ impl Applier {
     }
 }
 
-fn accepted(revision: u64) -> Effect {
+fn accepted(revision: Revision) -> Effect {
     let change = StateChange { outcome: outcome::ACCESS_CHANGED, ..StateChange::default() };
     Effect::of(change, Some(Reply::Written { revision }))
 }

@@ -16,9 +16,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use kv_types::{Fault, Outcome, Response, Success};
+use kv_types::{Fault, LeaseId, Outcome, Response, Revision, Success};
 use lsm_store::{Error, Position, Run, Store, error::is_damage, formats::Formats};
-use raft_core::{Entry, LogIndex, LogPos};
+use raft_core::{Entry, LogIndex, LogPos, NodeId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
@@ -91,7 +91,7 @@ pub(crate) mod outcome {
 /// Applies committed entries to the engine. Owned by one thread.
 #[derive(Debug)]
 pub struct Applier {
-    pub(crate) node: u64,
+    pub(crate) node: NodeId,
     /// The current engine.
     pub(crate) store: Store,
     live: LiveStore,
@@ -100,7 +100,7 @@ pub struct Applier {
     pub(crate) sessions: SessionTable,
     pub(crate) leases: LeaseTable,
     /// The implicit leases of the command being applied, by TTL.
-    pub(crate) new_leases: BTreeMap<u64, u64>,
+    pub(crate) new_leases: BTreeMap<u64, LeaseId>,
     /// Lease events that have not been taken yet.
     pub(crate) lease_events: Vec<LeaseNews>,
     pub(crate) access: Arc<Access>,
@@ -120,7 +120,7 @@ pub struct Applier {
     /// The watch events of the current run; `None` if there are no watchers, or too many events to cache.
     pub(crate) changes: Option<RunEvents>,
     /// The floor that the engine has been given.
-    pub(crate) floor: u64,
+    pub(crate) floor: Revision,
     /// The file format version that the engine has been given.
     pub(crate) formats: Formats,
     /// Records a new feature level before the state uses it.
@@ -147,7 +147,7 @@ impl Applier {
     /// # Errors
     /// The engine fails, or its rows are malformed or inconsistent.
     pub fn open(
-        node: u64,
+        node: NodeId,
         live: LiveStore,
         limits: &Limits,
         identity: IdentityFile,
@@ -171,7 +171,7 @@ impl Applier {
             listings: reader.listings().clone(),
             reader,
             timeline: Timeline::load(&store.view(), &state)?,
-            floor: store.floor(DATA).0,
+            floor: Revision(store.floor(DATA).0),
             formats: Formats::OLDEST,
             store,
             live,
@@ -276,7 +276,7 @@ impl Applier {
 
     /// Returns the id and the TTL in milliseconds of every lease.
     #[must_use]
-    pub fn leases(&self) -> Vec<(u64, u64)> {
+    pub fn leases(&self) -> Vec<(LeaseId, u64)> {
         self.leases.ttls_ms()
     }
 
@@ -359,7 +359,7 @@ impl Applier {
         self.reader.publish_backups(&self.backups);
         self.reader.publish_ages(&store.view(), &self.state);
         self.timeline = Timeline::load(&store.view(), &self.state)?;
-        self.floor = store.floor(DATA).0;
+        self.floor = Revision(store.floor(DATA).0);
         self.formats = Formats::OLDEST;
         self.store = store.clone();
         self.live.replace(store);

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use kv_types::{
-    ANONYMOUS, AccessChange, BackupChange, Condition, IncarnationOrigin, KeyRange, ROOT,
-    RestoreMode, Update,
+    ANONYMOUS, AccessChange, BackupChange, Condition, IncarnationOrigin, KeyRange, LeaseId, ROOT,
+    RestoreMode, Revision, Update,
 };
 
 use crate::{
@@ -56,7 +56,7 @@ impl Auditor {
     }
 
     /// Starts the record of one of the leases that the current command expires.
-    pub(crate) fn begin_expiry(&mut self, lease: u64) {
+    pub(crate) fn begin_expiry(&mut self, lease: LeaseId) {
         self.current = (self.scope == AuditScope::Writes).then(|| AppliedCommand {
             index: self.index,
             user: ROOT.to_owned(),
@@ -72,7 +72,7 @@ impl Auditor {
     }
 
     /// Completes the record of an expiry, which has created `revision` if the lease had keys.
-    pub(crate) fn finish_expiry(&mut self, revision: Option<u64>) {
+    pub(crate) fn finish_expiry(&mut self, revision: Option<Revision>) {
         self.unpublished
             .extend(self.current.take().map(|record| AppliedCommand { revision, ..record }));
     }
@@ -84,10 +84,10 @@ impl Auditor {
         }
     }
 
-    pub(crate) fn record_put(&mut self, key: &Bytes, lease: u64) {
+    pub(crate) fn record_put(&mut self, key: &Bytes, lease: LeaseId) {
         if let Some(summary) = self.summary() {
             summary.put.push(key.clone());
-            summary.lease = summary.lease.or((lease > 0).then_some(lease));
+            summary.lease = summary.lease.or((lease != LeaseId::NONE).then_some(lease));
         }
     }
 
@@ -137,7 +137,7 @@ impl Applier {
         &mut self,
         operation: &Operation,
         effect: &Effect,
-        previous_revision: u64,
+        previous_revision: Revision,
     ) {
         let Some(mut record) = self.auditor.current.take() else { return };
         record.revision = Some(self.state.revision).filter(|it| *it > previous_revision);

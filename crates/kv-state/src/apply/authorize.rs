@@ -1,6 +1,6 @@
 //! Checks the permissions of a command again when it is applied.
 
-use kv_types::Fault;
+use kv_types::{Fault, LeaseId};
 
 use crate::{
     apply::{applier::Applier, chunk::LoggedCommand},
@@ -30,7 +30,8 @@ impl Applier {
         if !is_checked && let Some(need) = self.access.missing(self.user, operation, rules) {
             return Some(self.access.denied(self.node, self.user, need));
         }
-        let is_foreign = |lease: &u64| ![NOBODY, self.user].contains(&self.leases.owner(*lease));
+        let is_foreign =
+            |lease: &LeaseId| ![NOBODY, self.user].contains(&self.leases.owner(*lease));
         let foreign = leases_used(operation).into_iter().find(is_foreign)?;
         if rules == Rules::Etcd || self.access.permits(self.user, Need::Operate) {
             return None;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kv_types::{BackupChange, Incarnation, IncarnationId, IncarnationOrigin};
+use kv_types::{BackupChange, Incarnation, IncarnationId, IncarnationOrigin, Revision};
 use lsm_store::Run;
 
 use crate::{
@@ -38,7 +38,7 @@ impl Applier {
                     id: IncarnationId(self.state.hash.max(1)),
                     origin: IncarnationOrigin::Bootstrap,
                     parent: IncarnationId::default(),
-                    parent_revision: 0,
+                    parent_revision: Revision::ZERO,
                     base: 0,
                 });
                 Reply::Written { revision }
@@ -62,7 +62,7 @@ impl Applier {
             }
         };
         self.store_backups(run)?;
-        let (revision, others) = (self.state.revision, self.state.held);
+        let (revision, others) = (self.state.revision, self.state.held.0);
         let change = StateChange {
             outcome: outcome::BACKUPS_CHANGED,
             revision,
@@ -78,7 +78,7 @@ impl Applier {
         run: &mut Run,
         index: u64,
         incarnation: Incarnation,
-        revision: u64,
+        revision: Revision,
     ) -> Result<bool, ApplyError> {
         if self.backups.incarnation.is_some_and(|it| it.id == incarnation.id) {
             return Ok(true);
@@ -114,7 +114,7 @@ impl Applier {
     }
 
     /// Compacts the history before `revision`, also for the watchers and the retries that could still use it.
-    pub(super) fn hide_history(&mut self, revision: u64) {
+    pub(super) fn hide_history(&mut self, revision: Revision) {
         self.state.compacted = self.state.compacted.max(revision);
         // Send watchers to history, which reports the compaction. The cache would report no changes.
         self.changes = None;
@@ -123,7 +123,7 @@ impl Applier {
 
     /// Gives up all holds, because their history is another store's.
     pub(super) fn end_holds(&mut self, run: &mut Run) -> Result<(), ApplyError> {
-        if self.state.held == 0 {
+        if self.state.held == Revision::ZERO {
             return Ok(());
         }
         self.backups.reset_positions();
@@ -131,7 +131,7 @@ impl Applier {
     }
 
     pub(super) fn record_hold_sizes(&mut self, run: &mut Run) -> Result<(), ApplyError> {
-        if self.state.level < Level::SIX || self.state.held == 0 {
+        if self.state.level < Level::SIX || self.state.held == Revision::ZERO {
             return Ok(());
         }
         self.backups.record_sizes(&self.state);
@@ -148,7 +148,7 @@ impl Applier {
 
     fn store_backups(&mut self, run: &mut Run) -> Result<(), ApplyError> {
         self.state.held = self.backups.held();
-        if self.state.held == 0 {
+        if self.state.held == Revision::ZERO {
             self.state.written = 0;
         }
         self.reader.publish_backups(&self.backups);

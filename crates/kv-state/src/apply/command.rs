@@ -1,6 +1,6 @@
 //! The stages of one command: deduplicate, authorize, execute, and record the outcome.
 
-use kv_types::{Fault, SessionTag};
+use kv_types::{Fault, Revision, SessionTag};
 use lsm_store::Run;
 
 use crate::{
@@ -204,14 +204,14 @@ impl Applier {
         slots: &mut Slots,
         logged: &LoggedCommand,
         effect: &Effect,
-        previous_revision: u64,
+        previous_revision: Revision,
     ) -> Result<(), ApplyError> {
         let Command { tag, operation, .. } = &logged.command;
         if self.state.revision != previous_revision {
             if !matches!(operation, Operation::Import(_)) {
                 self.end_lease_hold(run, slots)?;
             }
-            if self.state.held > 0 {
+            if self.state.held > Revision::ZERO {
                 self.state.written += logged.body.len() as u64;
             }
             self.stamp_revisions(previous_revision, logged.stamp_ms, operation);

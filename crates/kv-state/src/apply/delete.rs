@@ -3,7 +3,7 @@
 use std::{cmp::Ordering, ops::Bound};
 
 use bytes::Bytes;
-use kv_types::{KeyRange, Threshold};
+use kv_types::{KeyRange, LeaseId, Revision, Threshold};
 use lsm_store::{Error, Op, Run, SequenceNumber};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -27,7 +27,7 @@ const DELETE_BATCH: Threshold = Threshold::new("delete batch", 4_096);
 #[derive(Default)]
 pub(crate) struct Deleted {
     /// The revision of the deletes; `None` before the first one.
-    pub(crate) revision: Option<u64>,
+    pub(crate) revision: Option<Revision>,
     pub(crate) count: u64,
     /// A hash of the keys in the order of their deletion, for the state hash.
     pub(crate) hash: u64,
@@ -39,7 +39,7 @@ impl Applier {
         &mut self,
         run: &mut Run,
         slots: &mut Slots,
-        lease: u64,
+        lease: LeaseId,
     ) -> Result<u64, ApplyError> {
         let (mut first, next) = (attachment(lease, b""), attachments_end(lease));
         let mut deleted = Deleted::default();
@@ -71,7 +71,7 @@ impl Applier {
     }
 
     /// Deletes a lease that has no keys.
-    pub(super) fn remove_lease(&mut self, run: &mut Run, lease: u64) -> Result<(), ApplyError> {
+    pub(super) fn remove_lease(&mut self, run: &mut Run, lease: LeaseId) -> Result<(), ApplyError> {
         write_meta(run, &[Op::Delete { key: &lease_key(lease) }])?;
         let owner = self.leases.owner(lease);
         self.leases.end(lease);
@@ -120,7 +120,7 @@ impl Applier {
         deleted: &mut Deleted,
     ) -> Result<bool, ApplyError> {
         let before = self.state.revision - u64::from(deleted.revision.is_some());
-        let wanted = SequenceNumber(listing.revision + 1)..=SequenceNumber(before);
+        let wanted = SequenceNumber((listing.revision + 1).0)..=SequenceNumber(before.0);
         let (lower, upper) = bounds(rest);
         let mut changed = match run.changes(DATA, wanted, lower, upper) {
             // The changes since the listing have been compacted.
@@ -145,7 +145,10 @@ impl Applier {
             };
             match listed {
                 Some((key, (lease, value_len))) if order.is_lt() => {
-                    rows.push((Bytes::copy_from_slice(key), Row::unread(lease, Some(value_len))));
+                    rows.push((
+                        Bytes::copy_from_slice(key),
+                        Row::unread(LeaseId(lease), Some(value_len)),
+                    ));
                 }
                 // A later change overrides the listing.
                 Some(_) | None => {
@@ -191,7 +194,7 @@ impl Applier {
             }
             None => {
                 let revision = self.next_revision();
-                run.apply(DATA, SequenceNumber(revision), &ops)?;
+                run.apply(DATA, SequenceNumber(revision.0), &ops)?;
                 revision
             }
         };
@@ -208,7 +211,7 @@ impl Applier {
     fn record_deletes(
         &mut self,
         slots: &mut Slots,
-        revision: u64,
+        revision: Revision,
         rows: &[(Bytes, Row)],
     ) -> Vec<MetaRow> {
         for (key, row) in rows {
@@ -216,7 +219,7 @@ impl Applier {
             self.limits.charge(key, Usage::of_write(key, row.value_len, None));
             // A key that was deleted with its lease, without a lookup, may have been missing.
             self.reader.census.lock().record(revision, key, row.value_len.map(|_| -1));
-            self.leases.move_key(row.header.lease, 0);
+            self.leases.move_key(row.header.lease, LeaseId::NONE);
             slots.set(key, None);
         }
         rows.iter().filter_map(|(key, row)| detached(key, row.header.lease)).collect()

@@ -1,13 +1,11 @@
 //! Passes the parts of the replicated state that concern the engine on to it.
 
+use kv_types::Revision;
 use lsm_store::{Error, SequenceNumber, formats::Formats};
 
 use crate::{
     apply::applier::Applier,
-    model::{
-        partitions::{DATA, SEPARATION},
-        state::FIRST_REVISION,
-    },
+    model::partitions::{DATA, SEPARATION},
 };
 
 impl Applier {
@@ -16,7 +14,7 @@ impl Applier {
     }
 
     pub(super) fn is_floor_behind(&self) -> bool {
-        self.state.kept() > self.floor.max(FIRST_REVISION)
+        self.state.kept() > self.floor.max(Revision::FIRST)
     }
 
     /// Passes the file format version of the feature level on to the engine. This happens at startup and after every run,
@@ -42,7 +40,7 @@ impl Applier {
     pub(crate) fn raise_floor(&mut self) -> Result<(), Error> {
         if self.is_floor_behind() {
             let floor = self.state.kept();
-            match self.store.set_floor_keeping_deletes(DATA, SequenceNumber(floor)) {
+            match self.store.set_floor_keeping_deletes(DATA, SequenceNumber(floor.0)) {
                 // The next run tries again.
                 Err(Error::NoSpace { .. }) => return Ok(()),
                 raised => raised?,

@@ -7,7 +7,7 @@
 //! The response is built afterwards, from history.
 
 use bytes::Bytes;
-use kv_types::{KeyRange, Projection};
+use kv_types::{KeyRange, LeaseId, Projection};
 use lsm_store::{Op, Run, SequenceNumber};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -124,7 +124,9 @@ impl Applier {
         for op in ops {
             response_bytes += match *op {
                 TxnOp::Put(put)
-                    if put.lease > 0 && !put.keep_lease && !self.leases.exists(put.lease) =>
+                    if put.lease != LeaseId::NONE
+                        && !put.keep_lease
+                        && !self.leases.exists(put.lease) =>
                 {
                     return Ok(Some(Reply::NoLease { lease: put.lease }));
                 }
@@ -206,7 +208,7 @@ impl Applier {
         let ops: Vec<Op<'_>> = ops.collect();
         match deleted.revision {
             Some(_begun) => run.apply_more(DATA, &ops)?,
-            None => run.apply(DATA, SequenceNumber(revision), &ops)?,
+            None => run.apply(DATA, SequenceNumber(revision.0), &ops)?,
         }
         write_rows(run, &meta)?;
         for Put { key, value, header, before, .. } in puts {

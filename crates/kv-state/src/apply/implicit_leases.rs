@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use kv_types::LeaseId;
 use kv_types::ttl::Ttls;
 use lsm_store::{Op, Run};
 
@@ -47,10 +48,10 @@ impl Applier {
     /// each key that it names.
     pub(super) fn refuse_new_leases(
         &self,
-        moves: impl Iterator<Item = (u64, u64)>,
+        moves: impl Iterator<Item = (LeaseId, LeaseId)>,
     ) -> Option<Effect> {
         let (_ttl_ms, &first) = self.new_leases.first_key_value()?;
-        let mut changes = BTreeMap::<u64, i64>::new();
+        let mut changes = BTreeMap::<LeaseId, i64>::new();
         for (from, to) in moves {
             *changes.entry(from).or_default() -= 1;
             *changes.entry(to).or_default() += 1;
@@ -95,7 +96,7 @@ impl Applier {
     }
 
     /// Makes a new lease known to readers and to consensus.
-    pub(super) fn announce_lease(&mut self, lease: u64, ttl_ms: u64) {
+    pub(super) fn announce_lease(&mut self, lease: LeaseId, ttl_ms: u64) {
         self.live_access.insert_lease(&self.leases, lease, self.leases.owner(lease));
         self.lease_events.push(LeaseNews::Granted { lease, ttl_ms });
     }

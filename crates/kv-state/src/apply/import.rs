@@ -1,6 +1,6 @@
 //! Imports changes from another store, keeping their revisions.
 
-use kv_types::{Change, Import, LEASE_HOLD};
+use kv_types::{Change, Import, LEASE_HOLD, LeaseId};
 use lsm_store::{Op, Run, SequenceNumber};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -44,7 +44,7 @@ impl Applier {
             others = self.import_revision(run, slots, changes, others)?;
         }
         if import.revision > self.state.revision {
-            run.apply(DATA, SequenceNumber(import.revision), &[])?;
+            run.apply(DATA, SequenceNumber(import.revision.0), &[])?;
             self.state.revision = import.revision;
         }
         let revision = self.state.revision;
@@ -95,8 +95,8 @@ impl Applier {
                 let added = if now.is_some() { 1 } else { -1 };
                 self.reader.census.lock().record(revision, key, Some(added));
             }
-            let previous_lease = before.map_or(0, |row| row.header.lease);
-            let lease = now.as_ref().map_or(0, |now| now.lease);
+            let previous_lease = before.map_or(LeaseId::NONE, |row| row.header.lease);
+            let lease = now.as_ref().map_or(LeaseId::NONE, |now| now.lease);
             if previous_lease != lease {
                 self.leases.move_key(previous_lease, lease);
                 meta.extend(detached(key, previous_lease));
@@ -125,7 +125,7 @@ impl Applier {
             Some(row) => Op::Put { key: &change.key, value: row },
             None => Op::Delete { key: &change.key },
         });
-        run.apply(DATA, SequenceNumber(revision), &ops.collect::<Vec<_>>())?;
+        run.apply(DATA, SequenceNumber(revision.0), &ops.collect::<Vec<_>>())?;
         write_rows(run, &meta)?;
         self.state.revision = revision;
         Ok(hash)

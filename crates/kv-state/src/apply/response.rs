@@ -1,7 +1,7 @@
 //! Builds the responses to commands: immediately, or from history after the run is published.
 
 use bytes::Bytes;
-use kv_types::{AdminResponse, Fault, KeyValue, Outcome, Response, Success};
+use kv_types::{AdminResponse, Fault, KeyValue, Outcome, Response, Revision, Success};
 
 use crate::{
     apply::{
@@ -10,7 +10,7 @@ use crate::{
     },
     command::{Operation, txn_view::Txn},
     limits::TRANSACTION_BYTES_MAX,
-    model::{access::Rejection, session::Reply, state::FIRST_REVISION},
+    model::{access::Rejection, session::Reply},
     read::response_size,
     txn::compare::TxnTrace,
 };
@@ -35,7 +35,7 @@ impl Applier {
         logged: &LoggedCommand,
         effect: Effect,
         return_previous: bool,
-        floor: u64,
+        floor: Revision,
     ) -> PendingResponse {
         let operation = &logged.command.operation;
         let Some(reply) = effect.reply else {
@@ -55,7 +55,7 @@ impl Applier {
         let response = self.response_from_reply(reply, operation, None);
         let has_effect = match reply {
             Reply::Leased { .. } => true,
-            Reply::Compacted { oldest } => oldest > floor || oldest == FIRST_REVISION,
+            Reply::Compacted { oldest } => oldest > floor || oldest == Revision::FIRST,
             _ => return PendingResponse::Now(response.map(Success::from)),
         };
         let revision = self.state.revision;
@@ -127,7 +127,7 @@ impl Applier {
     }
 
     /// Converts the error for a write that took effect, but whose response cannot be built.
-    fn lost_response(&self, revision: u64, error: Fault) -> Fault {
+    fn lost_response(&self, revision: Revision, error: Fault) -> Fault {
         let reason = if let Fault::Compacted { oldest, .. } = error {
             format!("what was there before is compacted; oldest readable is {oldest}")
         } else if let Fault::ResponseTooLarge { size, limit, .. } = error {

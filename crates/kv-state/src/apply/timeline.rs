@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use kv_types::ROOT;
+use kv_types::{LeaseId, ROOT, Revision};
 use lsm_store::{Error, Run, View, error::is_damage};
 
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
     model::{
         partitions::{META, MetaRow, write_rows},
         session::Reply,
-        state::{FIRST_REVISION, State, StateChange},
+        state::{State, StateChange},
         timeline::{self, ROW_REVISIONS, Span, Writer, row_key},
     },
     user::{NOBODY, SUPERUSER},
@@ -42,7 +42,7 @@ impl Timeline {
         let spans = view.get(META, &key)?.map(|row| timeline::decode(&key, &row.value));
         let spans =
             spans.transpose().map_err(|source| ApplyError::Row { what: "a time", source })?;
-        let kept_from = row_key(0).to_vec();
+        let kept_from = row_key(Revision::ZERO).to_vec();
         Ok(Self { spans: spans.unwrap_or_default(), kept_from, ..Self::default() })
     }
 
@@ -60,7 +60,7 @@ impl Timeline {
     }
 
     /// Records a lease that `revision` has created.
-    pub(super) fn record_lease(&mut self, revision: u64, lease: u64, ttl_ms: u64) {
+    pub(super) fn record_lease(&mut self, revision: Revision, lease: LeaseId, ttl_ms: u64) {
         let mut row = Vec::new();
         lsm_table::coding::put_varint(&mut row, ttl_ms);
         self.unwritten.push((timeline::lease_key(revision, lease), Some(row)));
@@ -75,7 +75,7 @@ impl Timeline {
     }
 
     /// Writes the new spans, and deletes rows that lie entirely below `floor`. Call it at the end of each run.
-    pub(crate) fn write(&mut self, run: &mut Run, floor: u64) -> Result<(), ApplyError> {
+    pub(crate) fn write(&mut self, run: &mut Run, floor: Revision) -> Result<(), ApplyError> {
         self.seal();
         write_rows(run, &self.unwritten)?;
         self.unwritten.clear();
@@ -90,7 +90,7 @@ impl Timeline {
     }
 
     /// Returns whether there may be rows that lie entirely below `floor`.
-    pub(super) fn has_expired_rows(&self, floor: u64) -> bool {
+    pub(super) fn has_expired_rows(&self, floor: Revision) -> bool {
         *self.kept_from < row_key(floor)[..]
     }
 
@@ -115,10 +115,10 @@ impl Applier {
     pub(crate) fn set_clock(&mut self, stamp_ms: u64, unix_ms: u64) -> Effect {
         let State { clock, revision, .. } = &mut self.state;
         clock.offset_ms = unix_ms.wrapping_sub(stamp_ms);
-        if clock.ordered_from == 0 {
+        if clock.ordered_from == Revision::ZERO {
             clock.ordered_from = *revision;
             // A store that has never been written has always been empty.
-            let unix_ms = if *revision == FIRST_REVISION { 0 } else { unix_ms };
+            let unix_ms = if *revision == Revision::FIRST { 0 } else { unix_ms };
             self.timeline.push(Span { first: *revision, unix_ms, writer: Writer::Foreign });
         }
         Effect::of(StateChange { outcome: outcome::CLOCK_SET, ..StateChange::default() }, None)
@@ -135,7 +135,12 @@ impl Applier {
     }
 
     /// Records the time and the author of the revisions after `previous`, which `operation` has just created.
-    pub(crate) fn stamp_revisions(&mut self, previous: u64, stamp_ms: u64, operation: &Operation) {
+    pub(crate) fn stamp_revisions(
+        &mut self,
+        previous: Revision,
+        stamp_ms: u64,
+        operation: &Operation,
+    ) {
         let Some(mut unix_ms) = self.state.clock.unix_ms(stamp_ms) else { return };
         let (first, last) = (previous + 1, self.state.revision);
         let newest = self.timeline.spans.last();
@@ -167,8 +172,8 @@ impl Applier {
             (Some(name), Some(same @ Writer::User(last))) if **last == *name => same.clone(),
             (Some(name), _) => Writer::User(name.into()),
         };
-        let row_starts =
-            (first / ROW_REVISIONS + 1..=last / ROW_REVISIONS).map(|row| row * ROW_REVISIONS);
+        let row_starts = (first.0 / ROW_REVISIONS + 1..=last.0 / ROW_REVISIONS)
+            .map(|row| Revision(row * ROW_REVISIONS));
         for first in std::iter::once(first).chain(row_starts) {
             self.timeline.push(Span { first, unix_ms, writer: writer.clone() });
         }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kv_types::{Outcome, Response, Withheld, WriteKind};
+use raft_core::NodeId;
 
 use crate::{
     apply::response::key_of,
@@ -13,7 +14,7 @@ use crate::{
 /// Returns the stand-in of `node` for the response to a write, if that has keys or values.
 #[must_use]
 #[expect(clippy::wildcard_enum_match_arm, reason = "other responses to writes are tiny")]
-pub fn withhold(node: u64, response: &Response) -> Option<Withheld> {
+pub fn withhold(node: NodeId, response: &Response) -> Option<Withheld> {
     let (kind, revision) = match *response {
         Response::Written { revision, .. } => (WriteKind::Written, revision),
         Response::Deleted { revision, .. } => (WriteKind::Deleted, revision),
@@ -41,7 +42,7 @@ pub fn rebuild(
     let (reader, revision) = (reader.with_pin(pin), withheld.revision);
     let lost = |error: &dyn std::fmt::Display| withheld.lost(reader.node, error);
     let operation = command::decode(command).map_err(|error| lost(&error))?.operation;
-    let (key, before) = (key_of(&operation), revision.saturating_sub(1));
+    let (key, before) = (key_of(&operation), revision - 1);
     let response =
         match (withheld.kind, Txn::of(&operation)) {
             (WriteKind::Written, _) => {

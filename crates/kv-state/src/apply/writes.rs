@@ -6,7 +6,7 @@
 use std::iter::once;
 
 use bytes::Bytes;
-use kv_types::{Change, Condition, KeyRange, Update};
+use kv_types::{Change, Condition, KeyRange, LeaseId, Revision, Update};
 use lsm_store::{Op, Run, SequenceNumber};
 
 use crate::{
@@ -64,7 +64,7 @@ impl Applier {
         if !holds(condition, before.as_ref()) {
             return Ok(self.refused(before));
         }
-        self.store(run, slots, slot, (value, Encoded::Plain(value)), 0)
+        self.store(run, slots, slot, (value, Encoded::Plain(value)), LeaseId::NONE)
     }
 
     /// Writes a value in a new revision. A `lease` of 0 means none.
@@ -74,7 +74,7 @@ impl Applier {
         slots: &mut Slots,
         slot: usize,
         (value, encoded): (&Bytes, Encoded<'_>),
-        lease: u64,
+        lease: LeaseId,
     ) -> Result<Effect, ApplyError> {
         let before = slots.rows[slot].clone();
         if self.limits.has_prefixes() {
@@ -92,7 +92,7 @@ impl Applier {
         let put = Put { key: &slots.keys[slot], value, encoded, header, before: before.clone() };
         let meta = self.encode_row(&put);
         let op = Op::Put { key: put.key, value: &self.row };
-        run.apply(DATA, SequenceNumber(revision), &[op])?;
+        run.apply(DATA, SequenceNumber(revision.0), &[op])?;
         write_rows(run, &meta)?;
         let row = Row::new(header, revision, value.clone());
         self.record_event(revision, put.key, Some(&row), before.as_ref());
@@ -126,10 +126,10 @@ impl Applier {
         }
         let lease = match &before {
             Some(row) if update.keep_lease => row.header.lease,
-            None if update.keep_lease => 0,
+            None if update.keep_lease => LeaseId::NONE,
             Some(_) | None => update.lease,
         };
-        if lease > 0 && !self.leases.exists(lease) {
+        if lease != LeaseId::NONE && !self.leases.exists(lease) {
             return Ok(no_lease(lease));
         }
         let (value, compressed) = match &before {
@@ -173,7 +173,7 @@ impl Applier {
     pub(crate) fn grant(
         &mut self,
         run: &mut Run,
-        lease: u64,
+        lease: LeaseId,
         ttl_ms: u64,
     ) -> Result<Effect, ApplyError> {
         if self.leases.exists(lease) {
@@ -195,7 +195,7 @@ impl Applier {
         } else {
             write_meta(run, &[Op::Put { key: &lease_key(lease), value: &row }])?;
         }
-        let effect = Effect::of_ids(outcome::LEASED, &[lease]);
+        let effect = Effect::of_ids(outcome::LEASED, &[lease.0]);
         Ok(Effect { reply: Some(Reply::Leased { lease }), ..effect })
     }
 
@@ -203,13 +203,13 @@ impl Applier {
         &mut self,
         run: &mut Run,
         slots: &mut Slots,
-        lease: u64,
+        lease: LeaseId,
     ) -> Result<Effect, ApplyError> {
         if !self.leases.exists(lease) {
             return Ok(no_lease(lease));
         }
         let count = self.end_lease(run, slots, lease)?;
-        Ok(self.deleted(count, lease, None))
+        Ok(self.deleted(count, lease.0, None))
     }
 
     /// Deletes the leases that the leader has found expired.
@@ -217,7 +217,7 @@ impl Applier {
         &mut self,
         run: &mut Run,
         slots: &mut Slots,
-        leases: &[u64],
+        leases: &[LeaseId],
     ) -> Result<Effect, ApplyError> {
         let mut ended = Vec::new();
         for lease in leases {
@@ -228,7 +228,8 @@ impl Applier {
                 ended.push(*lease);
             }
         }
-        let mut effect = Effect::of_ids(outcome::LEASES_ENDED, &ended);
+        let mut effect =
+            Effect::of_ids(outcome::LEASES_ENDED, &Vec::from_iter(ended.iter().map(|it| it.0)));
         effect.change.revision = self.state.revision;
         Ok(effect)
     }
@@ -237,14 +238,18 @@ impl Applier {
     pub(crate) fn extend_leases(
         &mut self,
         run: &mut Run,
-        leases: &[u64],
+        leases: &[LeaseId],
     ) -> Result<Effect, ApplyError> {
         let extended = self.extend(run, leases)?;
         Ok(Effect::of_ids(outcome::LEASES_EXTENDED, &extended))
     }
 
     /// Extends the bounds of leases, and returns the ids of those that exist.
-    pub(super) fn extend(&mut self, run: &mut Run, leases: &[u64]) -> Result<Vec<u64>, ApplyError> {
+    pub(super) fn extend(
+        &mut self,
+        run: &mut Run,
+        leases: &[LeaseId],
+    ) -> Result<Vec<u64>, ApplyError> {
         let (mut bounds, mut rows) = (Vec::new(), Vec::new());
         for lease in leases {
             let extended = self.leases.extend(*lease, self.state.cluster_time_ms);
@@ -253,12 +258,12 @@ impl Applier {
             rows.push((lease_key(*lease), Some(row)));
         }
         write_rows(run, &rows)?;
-        let extended = bounds.iter().map(|(lease, _bound)| *lease).collect();
+        let extended = bounds.iter().map(|(lease, _bound)| lease.0).collect();
         self.lease_events.push(LeaseNews::Bounds(bounds));
         Ok(extended)
     }
 
-    pub(crate) fn compact(&mut self, requested: u64) -> Effect {
+    pub(crate) fn compact(&mut self, requested: Revision) -> Effect {
         let current = self.state.revision;
         let reply = if requested > current {
             Reply::Future { requested, current }
@@ -273,7 +278,11 @@ impl Applier {
     }
 
     /// Raises the revision of an empty store above all revisions of the store that it replaces. Those count as compacted.
-    pub(crate) fn raise(&mut self, run: &mut Run, revision: u64) -> Result<Effect, ApplyError> {
+    pub(crate) fn raise(
+        &mut self,
+        run: &mut Run,
+        revision: Revision,
+    ) -> Result<Effect, ApplyError> {
         if Self::has_keys(run)? || revision <= self.state.revision {
             return Ok(self.refused(None));
         }
@@ -293,9 +302,9 @@ impl Applier {
     }
 
     /// Raises the revision, and compacts the history before it.
-    pub(super) fn skip_to(&mut self, run: &mut Run, revision: u64) -> Result<(), ApplyError> {
+    pub(super) fn skip_to(&mut self, run: &mut Run, revision: Revision) -> Result<(), ApplyError> {
         // The revision is the engine's sequence number, which an empty batch advances too.
-        run.apply(DATA, SequenceNumber(revision), &[])?;
+        run.apply(DATA, SequenceNumber(revision.0), &[])?;
         self.state.revision = revision;
         self.hide_history(revision);
         Ok(())
@@ -318,7 +327,7 @@ impl Applier {
         }
         self.leases.move_key(previous_lease, lease);
         let mut meta: Vec<MetaRow> = detached(put.key, previous_lease).into_iter().collect();
-        if lease > 0 {
+        if lease != LeaseId::NONE {
             meta.push((attachment(lease, put.key), Some(Vec::new())));
         }
         meta
@@ -344,7 +353,7 @@ impl Applier {
     /// Queues a watch event.
     pub(crate) fn record_event(
         &mut self,
-        revision: u64,
+        revision: Revision,
         key: &Bytes,
         now: Option<&Row>,
         before: Option<&Row>,
@@ -358,10 +367,10 @@ impl Applier {
         }
     }
 
-    pub(crate) fn next_revision(&mut self) -> u64 {
+    pub(crate) fn next_revision(&mut self) -> Revision {
         self.state.revision += 1;
         assert!(
-            self.state.revision <= SequenceNumber::MAX.0,
+            self.state.revision <= Revision(SequenceNumber::MAX.0),
             "revision {} is above what the engine can number",
             self.state.revision
         );
@@ -396,17 +405,17 @@ impl Applier {
 }
 
 /// Returns the lease of a key, or 0 if it has none or is missing.
-pub(super) fn lease_of(row: Option<&Row>) -> u64 {
-    row.map_or(0, |row| row.header.lease)
+pub(super) fn lease_of(row: Option<&Row>) -> LeaseId {
+    row.map_or(LeaseId::NONE, |row| row.header.lease)
 }
 
 /// Returns the row that detaches `key` from `lease`, unless that is 0.
-pub(crate) fn detached(key: &[u8], lease: u64) -> Option<MetaRow> {
-    (lease > 0).then(|| (attachment(lease, key), None))
+pub(crate) fn detached(key: &[u8], lease: LeaseId) -> Option<MetaRow> {
+    (lease != LeaseId::NONE).then(|| (attachment(lease, key), None))
 }
 
-pub(crate) fn no_lease(lease: u64) -> Effect {
-    let effect = Effect::of_ids(outcome::LEASE_UNKNOWN, &[lease]);
+pub(crate) fn no_lease(lease: LeaseId) -> Effect {
+    let effect = Effect::of_ids(outcome::LEASE_UNKNOWN, &[lease.0]);
     Effect { reply: Some(Reply::NoLease { lease }), ..effect }
 }
 

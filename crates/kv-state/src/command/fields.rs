@@ -1,7 +1,7 @@
 //! Encoding and decoding of the fields that commands consist of.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use kv_types::{Condition, KeyRange};
+use kv_types::{Condition, KeyRange, LeaseId, Revision};
 
 use crate::command::CommandError;
 
@@ -28,7 +28,7 @@ pub(crate) fn put_condition(out: &mut BytesMut, condition: &Condition) {
         }
         Condition::Revision(revision) => {
             out.put_u8(REVISION);
-            out.put_u64_le(*revision);
+            out.put_u64_le(revision.0);
         }
     }
 }
@@ -55,9 +55,9 @@ pub(crate) fn put_len(out: &mut BytesMut, len: usize) {
     out.put_u32_le(len as u32);
 }
 
-pub(crate) fn get_leases(input: &mut Bytes) -> Result<Vec<u64>, CommandError> {
+pub(crate) fn get_leases(input: &mut Bytes) -> Result<Vec<LeaseId>, CommandError> {
     let count = get_len(input, "number of leases")?;
-    (0..count).map(|_| get_u64(input, "lease")).collect()
+    (0..count).map(|_| get_u64(input, "lease").map(LeaseId)).collect()
 }
 
 pub(crate) fn get_condition(input: &mut Bytes) -> Result<Condition, CommandError> {
@@ -65,7 +65,7 @@ pub(crate) fn get_condition(input: &mut Bytes) -> Result<Condition, CommandError
         ALWAYS => Ok(Condition::Always),
         ABSENT => Ok(Condition::Absent),
         VALUE => Ok(Condition::Value(get_bytes(input, "value of a condition")?)),
-        REVISION => Ok(Condition::Revision(get_u64(input, "revision of a condition")?)),
+        REVISION => Ok(Condition::Revision(Revision(get_u64(input, "revision of a condition")?))),
         _ => Err(CommandError::Malformed { field: "condition" }),
     }
 }

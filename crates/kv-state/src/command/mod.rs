@@ -19,7 +19,7 @@
 //! put           condition | key | value
 //! delete        condition | key
 //! delete range  start | has end u8 (0, 1) | [end]
-//! condition     form u8: 0 always   1 absent   2 value: bytes   3 revision: u64
+//! condition     form u8: 0 always   1 absent   2 value: bytes   3 revision: Revision
 //! grant lease   milliseconds u64
 //! grant lease as    lease u64 | milliseconds u64
 //! revoke lease  lease u64
@@ -59,8 +59,8 @@ mod validate;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use kv_types::{
-    AccessChange, BackupChange, Condition, Import, KeyRange, OrderedTransaction, SessionTag,
-    Transaction, Update, WriteOperation, WriteRequest, shared_bytes::sharing,
+    AccessChange, BackupChange, Condition, Import, KeyRange, LeaseId, OrderedTransaction, Revision,
+    SessionTag, Transaction, Update, WriteOperation, WriteRequest, shared_bytes::sharing,
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -99,7 +99,7 @@ pub const COMMAND_VERSION: u8 = 9;
 
 /// The highest revision that a store can be raised to. JSON represents integers up to 2^53 exactly, and the remainder
 /// lasts for centuries of writes.
-pub const REVISION_RAISED_MAX: u64 = (1 << 53) - (1 << 50);
+pub const REVISION_RAISED_MAX: Revision = Revision((1 << 53) - (1 << 50));
 
 /// The size of the timestamp that precedes the command in an entry's body.
 pub const STAMP_BYTES: usize = 8;
@@ -191,27 +191,27 @@ pub enum Operation {
     /// Revokes a lease and deletes its keys.
     RevokeLease {
         /// The lease id.
-        lease: u64,
+        lease: LeaseId,
     },
     /// Expires leases and deletes their keys. Only the leader issues it.
     EndLeases {
         /// The lease ids.
-        leases: Vec<u64>,
+        leases: Vec<LeaseId>,
     },
     /// Extends the [bounds](crate::lease) of leases that are being renewed. Only the leader issues it.
     ExtendLeases {
         /// The lease ids.
-        leases: Vec<u64>,
+        leases: Vec<LeaseId>,
     },
     /// Discards the history before a revision.
     Compact {
         /// The oldest revision to keep.
-        revision: u64,
+        revision: Revision,
     },
     /// Raises the revision of an empty store, and compacts everything before it.
     RaiseRevision {
         /// The new revision, which must be above the current one.
-        revision: u64,
+        revision: Revision,
     },
     /// Raises the feature level, from the next entry on.
     RaiseLevel {
@@ -231,7 +231,7 @@ pub enum Operation {
     /// Grants a lease with an id that the client has chosen.
     GrantLeaseAs {
         /// The lease id.
-        lease: u64,
+        lease: LeaseId,
         /// The TTL in milliseconds.
         ttl_ms: u64,
     },
@@ -341,10 +341,10 @@ pub fn encode(request: &WriteRequest) -> Bytes {
             out.freeze()
         }
         WriteOperation::GrantLease { ttl_ms } => number(KIND_GRANT_LEASE, request.tag, *ttl_ms),
-        WriteOperation::RevokeLease { lease } => number(KIND_REVOKE_LEASE, request.tag, *lease),
-        WriteOperation::Compact { revision } => number(KIND_COMPACT, request.tag, *revision),
+        WriteOperation::RevokeLease { lease } => number(KIND_REVOKE_LEASE, request.tag, lease.0),
+        WriteOperation::Compact { revision } => number(KIND_COMPACT, request.tag, revision.0),
         WriteOperation::RaiseRevision { revision } => {
-            number(KIND_RAISE_REVISION, request.tag, *revision)
+            number(KIND_RAISE_REVISION, request.tag, revision.0)
         }
         WriteOperation::Update(update) => {
             encode_update(KIND_UPDATE, request.tag, update, &update.value)
@@ -360,7 +360,7 @@ pub fn encode(request: &WriteRequest) -> Bytes {
         WriteOperation::Ordered(transaction) => encode_wire(KIND_ORDERED, request.tag, transaction),
         WriteOperation::GrantLeaseAs { lease, ttl_ms } => {
             let mut out = header(KIND_GRANT_LEASE_AS, request.tag, 16);
-            out.put_u64_le(*lease);
+            out.put_u64_le(lease.0);
             out.put_u64_le(*ttl_ms);
             out.freeze()
         }
@@ -397,7 +397,7 @@ fn encode_update(kind: u8, tag: Option<SessionTag>, update: &Update, value: &[u8
     let mut out = header(kind, tag, size);
     out.put_u8(u8::from(update.keep_value));
     out.put_u8(u8::from(update.keep_lease));
-    out.put_u64_le(update.lease);
+    out.put_u64_le(update.lease.0);
     put_condition(&mut out, &update.condition);
     put_bytes(&mut out, &update.key);
     put_bytes(&mut out, value);
@@ -431,8 +431,8 @@ fn decode_wire<T: DeserializeOwned>(
 
 /// Encodes the leader's automatic compaction.
 #[must_use]
-pub fn compact(revision: u64) -> Bytes {
-    number(KIND_COMPACT, None, revision)
+pub fn compact(revision: Revision) -> Bytes {
+    number(KIND_COMPACT, None, revision.0)
 }
 
 /// Encodes an [`Operation::SetClock`].
@@ -465,21 +465,21 @@ pub fn raise_level(level: Level) -> Bytes {
 
 /// Encodes an [`Operation::EndLeases`].
 #[must_use]
-pub fn end_leases(leases: &[u64]) -> Bytes {
+pub fn end_leases(leases: &[LeaseId]) -> Bytes {
     numbers(KIND_END_LEASES, leases)
 }
 
 /// Encodes an [`Operation::ExtendLeases`].
 #[must_use]
-pub fn extend_leases(leases: &[u64]) -> Bytes {
+pub fn extend_leases(leases: &[LeaseId]) -> Bytes {
     numbers(KIND_EXTEND_LEASES, leases)
 }
 
-fn numbers(kind: u8, leases: &[u64]) -> Bytes {
+fn numbers(kind: u8, leases: &[LeaseId]) -> Bytes {
     let mut out = header(kind, None, 4 + 8 * leases.len());
     put_len(&mut out, leases.len());
     for lease in leases {
-        out.put_u64_le(*lease);
+        out.put_u64_le(lease.0);
     }
     out.freeze()
 }
@@ -571,9 +571,11 @@ fn decode_parts(mut bytes: Bytes) -> Result<(Command, Option<Bytes>), CommandErr
         KIND_DELETE_RANGE => Operation::DeleteRange { range: get_range(input)? },
         KIND_TRANSACTION => Operation::Transaction(get_transaction(input)?),
         KIND_GRANT_LEASE => Operation::GrantLease { ttl_ms: get_u64(input, "lease")? },
-        KIND_REVOKE_LEASE => Operation::RevokeLease { lease: get_u64(input, "lease")? },
-        KIND_COMPACT => Operation::Compact { revision: get_u64(input, "revision")? },
-        KIND_RAISE_REVISION => Operation::RaiseRevision { revision: get_u64(input, "revision")? },
+        KIND_REVOKE_LEASE => Operation::RevokeLease { lease: LeaseId(get_u64(input, "lease")?) },
+        KIND_COMPACT => Operation::Compact { revision: Revision(get_u64(input, "revision")?) },
+        KIND_RAISE_REVISION => {
+            Operation::RaiseRevision { revision: Revision(get_u64(input, "revision")?) }
+        }
         KIND_RAISE_LEVEL if tag.is_none() => {
             let level = input
                 .try_get_u16_le()
@@ -588,7 +590,7 @@ fn decode_parts(mut bytes: Bytes) -> Result<(Command, Option<Bytes>), CommandErr
             Operation::Update(Update {
                 keep_value,
                 keep_lease,
-                lease: get_u64(input, "lease")?,
+                lease: LeaseId(get_u64(input, "lease")?),
                 condition: get_condition(input)?,
                 key: get_bytes(input, "key")?,
                 value: match (kind, get_bytes(input, "value")?) {
@@ -613,7 +615,7 @@ fn decode_parts(mut bytes: Bytes) -> Result<(Command, Option<Bytes>), CommandErr
         }
         KIND_ORDERED => Operation::Ordered(decode_wire(input, "transaction")?),
         KIND_GRANT_LEASE_AS => Operation::GrantLeaseAs {
-            lease: get_u64(input, "lease")?,
+            lease: LeaseId(get_u64(input, "lease")?),
             ttl_ms: get_u64(input, "time of a lease")?,
         },
         KIND_IMPORT => Operation::Import(decode_wire(input, "import")?),

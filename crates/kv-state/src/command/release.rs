@@ -1,7 +1,7 @@
 //! [`Release`]: recognizes the commands that give something back, which no limit on a user may refuse.
 
 use bytes::Bytes;
-use kv_types::{AccessChange, Check, Compare, CompareKeys, Condition, Relation};
+use kv_types::{AccessChange, Check, Compare, CompareKeys, Condition, LeaseId, Relation};
 
 use super::{
     KIND_ACCESS_V7, KIND_DELETE, KIND_ORDERED, KIND_REVOKE_LEASE, KIND_TRANSACTION, Operation,
@@ -19,7 +19,7 @@ pub enum Release {
     /// A key that may stand for a lock or a leadership, if the comparisons hold.
     Key(Bytes, Vec<Compare>),
     /// A lease.
-    Lease(u64),
+    Lease(LeaseId),
     /// A login.
     Login,
 }

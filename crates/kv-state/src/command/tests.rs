@@ -58,7 +58,7 @@ fn command_encoding_is_stable() {
             encode(&put(Condition::Value(Bytes::from_static(b"val")))),
             golden(2, &[&[2], &value[..], key, value].concat()),
         ),
-        (encode(&put(Condition::Revision(9))), golden(2, &revision)),
+        (encode(&put(Condition::Revision(Revision(9)))), golden(2, &revision)),
         (encode(&delete(Condition::Absent)), golden(3, &[&[1], &key[..]].concat())),
         (encode(&range(None)), golden(4, b"\x01\0\0\0a\0")),
         (encode(&range(Some(b"b"))), golden(4, b"\x01\0\0\0a\x01\x01\0\0\0b")),
@@ -68,31 +68,31 @@ fn command_encoding_is_stable() {
             golden(7, &[0xf4, 1, 0, 0, 0, 0, 0, 0]),
         ),
         (
-            encode(&tagged(WriteOperation::RevokeLease { lease: 3 })),
+            encode(&tagged(WriteOperation::RevokeLease { lease: LeaseId(3) })),
             golden(8, &[3, 0, 0, 0, 0, 0, 0, 0]),
         ),
         (
-            encode(&tagged(WriteOperation::Compact { revision: 4 })),
+            encode(&tagged(WriteOperation::Compact { revision: Revision(4) })),
             golden(10, &[4, 0, 0, 0, 0, 0, 0, 0]),
         ),
         (
-            encode(&tagged(WriteOperation::RaiseRevision { revision: 1 << 40 })),
+            encode(&tagged(WriteOperation::RaiseRevision { revision: Revision(1 << 40) })),
             golden(11, &[0, 0, 0, 0, 0, 1, 0, 0]),
         ),
         (
             encode(&tagged(WriteOperation::Update(Growing(Update {
                 key: Bytes::from_static(b"key"),
                 value: Bytes::from_static(b"val"),
-                condition: Condition::Revision(9),
+                condition: Condition::Revision(Revision(9)),
                 return_previous: true,
-                lease: 5,
+                lease: LeaseId(5),
                 keep_value: false,
                 keep_lease: true,
             })))),
             golden(13, &[&[0, 1, 5, 0, 0, 0, 0, 0, 0, 0][..], &revision].concat()),
         ),
         (
-            encode(&tagged(WriteOperation::GrantLeaseAs { lease: 5, ttl_ms: 500 })),
+            encode(&tagged(WriteOperation::GrantLeaseAs { lease: LeaseId(5), ttl_ms: 500 })),
             golden(19, &[5, 0, 0, 0, 0, 0, 0, 0, 0xf4, 1, 0, 0, 0, 0, 0, 0]),
         ),
         (
@@ -104,17 +104,20 @@ fn command_encoding_is_stable() {
         ),
         (
             encode(&tagged(WriteOperation::Import(Import {
-                after: 1,
+                after: Revision(1),
                 changes: Vec::new(),
-                revision: 300,
-                oldest: 2,
+                revision: Revision(300),
+                oldest: Revision(2),
             }))),
             golden(20, &[1, 0, 0xac, 2, 2]),
         ),
         (raise_level(Level::TWO), [&[4, 12][..], &[0; 24], b"\x02\0\x05\0\0\x000.2.0"].concat()),
-        (end_leases(&[5]), [&[2, 9][..], &[0; 24], &[1, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0]].concat()),
         (
-            extend_leases(&[5]),
+            end_leases(&[LeaseId(5)]),
+            [&[2, 9][..], &[0; 24], &[1, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0]].concat(),
+        ),
+        (
+            extend_leases(&[LeaseId(5)]),
             [&[4, 14][..], &[0; 24], &[1, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0]].concat(),
         ),
         (
@@ -206,7 +209,7 @@ fn newer_commands_require_a_feature_level() {
     assert_eq!(decode(signed.clone()).unwrap().author, Some(author));
     assert_eq!((signed[0], validate(signed.clone())), (Level::THREE.command_version(), Ok(())));
     assert!(decode(sign(&signed, author)).is_err(), "one signature is enough");
-    let delete = encode(&tagged(WriteOperation::Compact { revision: 4 }));
+    let delete = encode(&tagged(WriteOperation::Compact { revision: Revision(4) }));
     assert!(!adds_data(&sign(&delete, author)));
     assert!(adds_data(&sign(&encode(&put(Condition::Always)), author)));
 }

@@ -15,8 +15,8 @@
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kv_types::{
-    Check, Compare, CompareKeys, NESTING_MAX, Nested, Projection, Relation, Transaction,
-    TransactionOperation,
+    Check, Compare, CompareKeys, LeaseId, NESTING_MAX, Nested, Projection, Relation, Revision,
+    Transaction, TransactionOperation,
 };
 
 use crate::{
@@ -60,9 +60,9 @@ fn put_compare(out: &mut BytesMut, compare: &Compare) {
     };
     match &compare.check {
         Check::Version(relation, version) => number(3, *relation, *version),
-        Check::CreateRevision(relation, revision) => number(4, *relation, *revision),
-        Check::ModRevision(relation, revision) => number(5, *relation, *revision),
-        Check::Lease(relation, lease) => number(6, *relation, *lease),
+        Check::CreateRevision(relation, revision) => number(4, *relation, revision.0),
+        Check::ModRevision(relation, revision) => number(5, *relation, revision.0),
+        Check::Lease(relation, lease) => number(6, *relation, lease.0),
         Check::Exists => out.put_u8(0),
         Check::Absent => out.put_u8(1),
         Check::Value(relation, value) => {
@@ -87,7 +87,7 @@ fn put_operation(out: &mut BytesMut, operation: &TransactionOperation) {
         TransactionOperation::Put { key, value, lease, return_previous } => {
             out.put_u8(0);
             out.put_u8(u8::from(*return_previous));
-            out.put_u64_le(*lease);
+            out.put_u64_le(lease.0);
             put_bytes(out, key);
             put_bytes(out, value);
         }
@@ -159,9 +159,9 @@ fn get_compare(input: &mut Bytes) -> Result<Compare, CommandError> {
             let (relation, number) = (get_relation(input)?, get_u64(input, "comparison")?);
             match form {
                 3 => Check::Version(relation, number),
-                4 => Check::CreateRevision(relation, number),
-                5 => Check::ModRevision(relation, number),
-                _ => Check::Lease(relation, number),
+                4 => Check::CreateRevision(relation, Revision(number)),
+                5 => Check::ModRevision(relation, Revision(number)),
+                _ => Check::Lease(relation, LeaseId(number)),
             }
         }
         _ => return Err(CommandError::Malformed { field: "comparison" }),
@@ -183,7 +183,7 @@ fn get_operation(input: &mut Bytes, levels: u32) -> Result<TransactionOperation,
     Ok(match get_u8(input, "operation")? {
         0 => TransactionOperation::Put {
             return_previous: get_flag(input)?,
-            lease: get_u64(input, "lease")?,
+            lease: LeaseId(get_u64(input, "lease")?),
             key: get_bytes(input, "key")?,
             value: get_bytes(input, "value")?,
         },
@@ -264,14 +264,14 @@ fn reaches(span: &Span, key: &Bytes) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use kv_types::{KeyRange, WriteOperation, WriteRequest};
+    use kv_types::{KeyRange, LeaseId, Revision, WriteOperation, WriteRequest};
 
     use super::*;
     use crate::{command, limits::OPERATIONS_MAX};
 
     fn put(key: &'static str) -> TransactionOperation {
         let (key, value) = (Bytes::from(key), Bytes::from_static(b"v"));
-        TransactionOperation::Put { key, value, lease: 7, return_previous: true }
+        TransactionOperation::Put { key, value, lease: LeaseId(7), return_previous: true }
     }
 
     fn delete(key: &'static str) -> TransactionOperation {
@@ -316,9 +316,9 @@ mod tests {
                 compare(CompareKeys::Range(range("a", Some("b"))), Check::Absent),
                 compare(key(), Check::Value(Relation::Equal, Bytes::from_static(b"v"))),
                 compare(key(), Check::Version(Relation::NotEqual, 1)),
-                compare(key(), Check::CreateRevision(Relation::Less, 2)),
-                compare(key(), Check::ModRevision(Relation::Greater, 3)),
-                compare(key(), Check::Lease(Relation::Equal, 4)),
+                compare(key(), Check::CreateRevision(Relation::Less, Revision(2))),
+                compare(key(), Check::ModRevision(Relation::Greater, Revision(3))),
+                compare(key(), Check::Lease(Relation::Equal, LeaseId(4))),
             ],
             then: vec![put("p"), delete("d"), delete_range("r", None)],
             otherwise: vec![

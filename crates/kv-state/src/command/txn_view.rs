@@ -7,8 +7,8 @@ use std::{iter, mem};
 
 use bytes::Bytes;
 use kv_types::{
-    Compare, Condition, KeyRange, OrderedOperation, OrderedRead, OrderedTransaction, Projection,
-    Transaction, TransactionOperation, Update,
+    Compare, Condition, KeyRange, LeaseId, OrderedOperation, OrderedRead, OrderedTransaction,
+    Projection, Revision, Transaction, TransactionOperation, Update,
 };
 
 use crate::command::Operation;
@@ -42,7 +42,7 @@ pub(crate) enum TxnOp<'a> {
 pub(crate) struct PutOp<'a> {
     pub(crate) key: &'a Bytes,
     pub(crate) value: &'a Bytes,
-    pub(crate) lease: u64,
+    pub(crate) lease: LeaseId,
     pub(crate) keep_value: bool,
     pub(crate) keep_lease: bool,
     pub(crate) return_previous: bool,
@@ -54,7 +54,7 @@ pub(crate) struct PutOp<'a> {
 pub(crate) struct RangeOp<'a> {
     pub(crate) range: &'a KeyRange,
     /// A revision before the transaction, or `None` for the state that the mode prescribes.
-    pub(crate) revision: Option<u64>,
+    pub(crate) revision: Option<Revision>,
     pub(crate) limit: Option<u64>,
     pub(crate) reverse: bool,
     pub(crate) projection: Projection,

@@ -1,7 +1,9 @@
 //! Checks that every node can apply a command, before it is logged.
 
 use bytes::Bytes;
-use kv_types::{BACKUP_TEXT_BYTES_MAX, BackupChange, Check, CompareKeys, Import};
+use kv_types::{
+    BACKUP_TEXT_BYTES_MAX, BackupChange, Check, CompareKeys, Import, LeaseId, Revision,
+};
 
 use super::{
     CommandError, Operation, REVISION_RAISED_MAX,
@@ -45,7 +47,11 @@ fn check(operation: Operation) -> Result<(), CommandError> {
         | Operation::SetClock { .. }
         | Operation::RecordBackup { .. }
         | Operation::ScanRows(_) => Ok(()),
-        Operation::RaiseRevision { revision: 1..=REVISION_RAISED_MAX } => Ok(()),
+        Operation::RaiseRevision { revision }
+            if (Revision::FIRST..=REVISION_RAISED_MAX).contains(&revision) =>
+        {
+            Ok(())
+        }
         Operation::RaiseRevision { .. } => {
             Err(CommandError::Malformed { field: "revision: too high for a store to be raised to" })
         }
@@ -53,7 +59,9 @@ fn check(operation: Operation) -> Result<(), CommandError> {
         Operation::GrantLease { .. } => {
             Err(CommandError::Malformed { field: "lease: 500 ms to a year" })
         }
-        Operation::GrantLeaseAs { lease: 1.., ttl_ms: TTL_MS_MIN..=LONG_TTL_MS_MAX } => Ok(()),
+        Operation::GrantLeaseAs { lease: LeaseId(1..), ttl_ms: TTL_MS_MIN..=LONG_TTL_MS_MAX } => {
+            Ok(())
+        }
         Operation::GrantLeaseAs { .. } => {
             Err(CommandError::Malformed { field: "lease: an id, and 500 ms to 285 years" })
         }
@@ -91,7 +99,7 @@ fn check_backup_change(change: &BackupChange) -> Result<(), CommandError> {
             "backup: its name is one line of at most 512 bytes"
         }
         BackupChange::Begin { incarnation, revision }
-            if incarnation.base.max(*revision) > REVISION_RAISED_MAX =>
+            if Revision(incarnation.base).max(*revision) > REVISION_RAISED_MAX =>
         {
             "revision: too high for a store to be raised to"
         }
@@ -131,7 +139,7 @@ fn check_txn(txn: Txn<'_>) -> Result<(), CommandError> {
             }
             Part::Op(TxnOp::Delete { key, .. } | TxnOp::Get(key)) => check_key(key)?,
             Part::Op(TxnOp::DeleteRange(_)) => range_deletes += 1,
-            Part::Op(TxnOp::Range(read)) if read.revision == Some(0) => {
+            Part::Op(TxnOp::Range(read)) if read.revision == Some(Revision::ZERO) => {
                 return malformed("revision: they begin at 1");
             }
             Part::Op(TxnOp::Range(_) | TxnOp::Nested(_)) => {}
@@ -164,7 +172,7 @@ fn check_value(value: &Bytes) -> Result<(), CommandError> {
 
 fn check_import(import: &Import) -> Result<(), CommandError> {
     let bad = |field| Err(CommandError::Malformed { field });
-    let mut last: (u64, Option<&Bytes>) = (import.after, None);
+    let mut last: (Revision, Option<&Bytes>) = (import.after, None);
     for change in &import.changes {
         check_key(&change.key)?;
         let is_later = change.revision > last.0
@@ -175,7 +183,7 @@ fn check_import(import: &Import) -> Result<(), CommandError> {
         last = (change.revision, Some(&change.key));
         if let Some(now) = &change.now {
             check_value(&now.value)?;
-            let created = 1..=change.revision;
+            let created = Revision::FIRST..=change.revision;
             if !created.contains(&now.create_revision) || now.version == 0 {
                 return bad("import: a key's numbers");
             }

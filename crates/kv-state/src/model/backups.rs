@@ -5,7 +5,7 @@
 //! From level 6, the row `"bh"` lists the size of each slot's hold in the same way.
 
 use kv_types::{
-    BACKUPS_MAX, BackupMode, BackupReport, BackupStatus, Backups, Growing, Incarnation,
+    BACKUPS_MAX, BackupMode, BackupReport, BackupStatus, Backups, Growing, Incarnation, Revision,
 };
 use lsm_store::View;
 use serde::{Deserialize, Serialize};
@@ -42,7 +42,7 @@ pub(crate) struct Slot {
     mode: BackupMode,
     /// The user who reported last.
     pub(crate) owner: UserId,
-    position: u64,
+    position: Revision,
     is_holding: bool,
     /// An estimate of [`State::written`] when the store was at `position`.
     written: u64,
@@ -65,14 +65,13 @@ impl Slot {
     }
 
     /// Estimates the bytes that were written after the position and up to `revision`, as if all revisions had the same size.
-    fn written_until(&self, revision: u64, state: &State) -> u64 {
-        let (part, all) =
-            (revision.saturating_sub(self.position), state.revision.saturating_sub(self.position));
+    fn written_until(&self, revision: Revision, state: &State) -> u64 {
+        let (part, all) = (revision.since(self.position), state.revision.since(self.position));
         let bytes = u128::from(state.written.saturating_sub(self.written));
         u64::try_from(bytes * u128::from(part) / u128::from(all.max(1))).unwrap_or(u64::MAX)
     }
 
-    fn hold(&mut self, position: u64, state: &State) {
+    fn hold(&mut self, position: Revision, state: &State) {
         // History that the engine may have discarded cannot be held.
         let position = position.clamp(state.kept(), state.revision);
         self.written = match self.is_holding {
@@ -129,8 +128,13 @@ impl BackupTable {
     }
 
     /// Returns the oldest revision that is held, or 0.
-    pub(crate) fn held(&self) -> u64 {
-        self.slots.iter().filter(|it| it.is_holding).map(|it| it.position).min().unwrap_or(0)
+    pub(crate) fn held(&self) -> Revision {
+        self.slots
+            .iter()
+            .filter(|it| it.is_holding)
+            .map(|it| it.position)
+            .min()
+            .unwrap_or(Revision::ZERO)
     }
 
     /// Adds or updates a slot. Returns `false` if there is no room for it.
@@ -144,7 +148,7 @@ impl BackupTable {
         }
         let mut slot =
             known.unwrap_or_else(|| Slot { since_ms: now_ms.unwrap_or(0), ..Slot::default() });
-        if report.position > 0 {
+        if report.position > Revision::ZERO {
             slot.hold(report.position, state);
         }
         if report.until_ms > 0 {
@@ -173,7 +177,7 @@ impl BackupTable {
     }
 
     /// Gives up the holds at or below a position.
-    pub(crate) fn release(&mut self, upto: u64) {
+    pub(crate) fn release(&mut self, upto: Revision) {
         for slot in self.slots.iter_mut().filter(|it| it.position <= upto) {
             slot.is_holding = false;
         }
@@ -182,7 +186,7 @@ impl BackupTable {
     /// Forgets all positions, because they belong to a history that has ended.
     pub(crate) fn reset_positions(&mut self) {
         for slot in &mut self.slots {
-            (slot.position, slot.is_holding) = (0, false);
+            (slot.position, slot.is_holding) = (Revision::ZERO, false);
         }
     }
 

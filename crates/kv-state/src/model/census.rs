@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kv_types::{KeyRange, Threshold};
+use kv_types::{KeyRange, Revision, Threshold};
 
 /// The limit on the memory of the segments, above which neighbours are merged.
 const SEGMENTS_BYTES_MAX: Threshold = Threshold::new("census segments", 4 << 20).at_least(256);
@@ -31,7 +31,7 @@ pub(crate) struct Census {
     log: VecDeque<Change>,
     log_bytes: usize,
     /// The log has all changes after this revision.
-    complete_after: u64,
+    complete_after: Revision,
 }
 
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub(crate) struct Segment {
 
 #[derive(Debug)]
 struct Change {
-    revision: u64,
+    revision: Revision,
     key: Box<[u8]>,
     added: Added,
 }
@@ -75,7 +75,7 @@ fn bytes_of(segments: &[Segment]) -> usize {
 
 impl Census {
     /// Creates the census of a store at `revision`.
-    pub(crate) fn new(revision: u64) -> Self {
+    pub(crate) fn new(revision: Revision) -> Self {
         Self {
             segments: vec![Segment::unknown(Bytes::new())],
             segments_bytes: OVERHEAD_BYTES,
@@ -86,12 +86,12 @@ impl Census {
     }
 
     /// Forgets all counts, and from now on ignores views up to `revision`.
-    pub(crate) fn reset(&mut self, revision: u64) {
+    pub(crate) fn reset(&mut self, revision: Revision) {
         *self = Self::new(self.complete_after.max(revision + 1));
     }
 
     /// Records a write that has added 1 or -1 keys, or an unknown number.
-    pub(crate) fn record(&mut self, revision: u64, key: &[u8], added: Added) {
+    pub(crate) fn record(&mut self, revision: Revision, key: &[u8], added: Added) {
         let at = self.index_of(key);
         self.segments[at].add(added);
         self.log_bytes += OVERHEAD_BYTES + key.len();
@@ -105,7 +105,7 @@ impl Census {
     }
 
     /// Returns the number of keys that a range had at a revision, except for the parts that must be scanned.
-    pub(crate) fn survey(&self, range: &KeyRange, revision: u64) -> Survey {
+    pub(crate) fn survey(&self, range: &KeyRange, revision: Revision) -> Survey {
         let within = self.within(range);
         if within.is_empty() || revision < self.complete_after {
             return Survey { keys: 0, gaps: vec![range.clone()] };
@@ -134,7 +134,12 @@ impl Census {
     }
 
     /// Replaces a range by the `counted` segments that it had at a revision. The last of them ends at `end`.
-    pub(crate) fn learn(&mut self, mut counted: Vec<Segment>, end: Option<Bytes>, revision: u64) {
+    pub(crate) fn learn(
+        &mut self,
+        mut counted: Vec<Segment>,
+        end: Option<Bytes>,
+        revision: Revision,
+    ) {
         let Some(first) = counted.first().filter(|_| revision >= self.complete_after) else {
             return;
         };
@@ -170,7 +175,7 @@ impl Census {
     }
 
     /// Sums the changes to a range after a revision, by the index of their segment.
-    fn added_after(&self, revision: u64, range: &KeyRange) -> BTreeMap<usize, Added> {
+    fn added_after(&self, revision: Revision, range: &KeyRange) -> BTreeMap<usize, Added> {
         let mut sums = BTreeMap::new();
         let later = self.log.iter().rev().take_while(|it| it.revision > revision);
         for change in later.filter(|it| range.contains(&it.key)) {
@@ -218,11 +223,11 @@ mod tests {
 
     #[test]
     fn survey_undoes_later_changes_and_leaves_the_edges_to_a_scan() {
-        let mut census = Census::new(1);
-        census.record(2, b"c1", Some(1));
-        census.learn(segments(&[("b", 10), ("c", 20), ("d", 30)]), Some("e".into()), 1);
-        census.record(3, b"b1", Some(-1));
-        census.record(4, b"c2", None);
+        let mut census = Census::new(Revision(1));
+        census.record(Revision(2), b"c1", Some(1));
+        census.learn(segments(&[("b", 10), ("c", 20), ("d", 30)]), Some("e".into()), Revision(1));
+        census.record(Revision(3), b"b1", Some(-1));
+        census.record(Revision(4), b"c2", None);
         for (range, revision, keys, gaps) in [
             (range("b", "e"), 4, 39, vec![range("c", "d")]),
             (range("b", "e"), 2, 40, vec![range("c", "d")]),
@@ -231,42 +236,45 @@ mod tests {
             (range("b1", "b2"), 4, 0, vec![range("b1", "b2")]),
         ] {
             assert_eq!(
-                census.survey(&range, revision),
+                census.survey(&range, Revision(revision)),
                 Survey { keys, gaps },
                 "{range:?} at {revision}"
             );
         }
-        census.learn(segments(&[("c", 21)]), Some("d".into()), 4);
-        assert_eq!(census.survey(&range("b", "e"), 4), Survey { keys: 60, gaps: Vec::new() });
-        assert_eq!(census.survey(&range("b", "e"), 3).gaps, [range("c", "d")]);
+        census.learn(segments(&[("c", 21)]), Some("d".into()), Revision(4));
+        assert_eq!(
+            census.survey(&range("b", "e"), Revision(4)),
+            Survey { keys: 60, gaps: Vec::new() }
+        );
+        assert_eq!(census.survey(&range("b", "e"), Revision(3)).gaps, [range("c", "d")]);
     }
 
     #[test]
     fn views_before_the_log_neither_use_nor_change_the_census() {
-        let mut census = Census::new(1);
-        census.learn(segments(&[("a", 0)]), Some("b".into()), 1);
+        let mut census = Census::new(Revision(1));
+        census.learn(segments(&[("a", 0)]), Some("b".into()), Revision(1));
         let last = LOG_BYTES_MAX.get() as u64;
-        (2..=last).for_each(|revision| census.record(revision, b"a", Some(1)));
+        (2..=last).for_each(|revision| census.record(Revision(revision), b"a", Some(1)));
         assert!(census.log.len() * OVERHEAD_BYTES <= LOG_BYTES_MAX.get());
-        census.learn(segments(&[("a", 1)]), Some("b".into()), 2);
+        census.learn(segments(&[("a", 1)]), Some("b".into()), Revision(2));
         let oldest = census.complete_after;
         assert_eq!(census.survey(&range("a", "b"), oldest - 1).gaps, [range("a", "b")]);
         assert_eq!(
             census.survey(&range("a", "b"), oldest),
-            Survey { keys: oldest - 1, gaps: Vec::new() }
+            Survey { keys: oldest.0 - 1, gaps: Vec::new() }
         );
     }
 
     #[test]
     fn segments_merge_at_the_limit_and_keep_their_total() {
-        let mut census = Census::new(1);
+        let mut census = Census::new(Revision(1));
         let start = |at: u32| Bytes::from(at.to_be_bytes().repeat(usize::from(at > 0) * 250));
         let counted = (0..10_000).map(|at| Segment { start: start(at), keys: Some(3) });
-        census.learn(counted.collect(), None, 1);
+        census.learn(counted.collect(), None, Revision(1));
         assert!(bytes_of(&census.segments) <= SEGMENTS_BYTES_MAX.get());
         assert_eq!(census.segments.len(), 2_500);
         assert_eq!(
-            census.survey(&KeyRange::prefix(""), 1),
+            census.survey(&KeyRange::prefix(""), Revision(1)),
             Survey { keys: 30_000, gaps: Vec::new() }
         );
     }

@@ -22,6 +22,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kv_types::LeaseId;
 use lsm_table::coding::{DecodeError, Reader, put_varint};
 
 use crate::{
@@ -55,19 +56,19 @@ pub enum LeaseNews {
     /// A lease was granted.
     Granted {
         /// The lease id.
-        lease: u64,
+        lease: LeaseId,
         /// The TTL in milliseconds.
         ttl_ms: u64,
     },
     /// A lease expired or was revoked, and its keys were deleted.
     Ended {
         /// The lease id.
-        lease: u64,
+        lease: LeaseId,
     },
     /// The state was loaded or replaced. Lists the id and the TTL in milliseconds of every lease.
-    All(Vec<(u64, u64)>),
+    All(Vec<(LeaseId, u64)>),
     /// The ids and new bounds of leases, in milliseconds of cluster time.
-    Bounds(Vec<(u64, u64)>),
+    Bounds(Vec<(LeaseId, u64)>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,15 +83,15 @@ struct Lease {
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct LeaseTable {
-    leases: BTreeMap<u64, Lease>,
+    leases: BTreeMap<LeaseId, Lease>,
     /// The number of leases of each owner who has any.
     counts: BTreeMap<UserId, u64>,
     /// The implicit leases that the current command has created, or whose keys it has changed.
-    touched: BTreeSet<u64>,
+    touched: BTreeSet<LeaseId>,
 }
 
 impl LeaseTable {
-    pub(crate) fn exists(&self, lease: u64) -> bool {
+    pub(crate) fn exists(&self, lease: LeaseId) -> bool {
         self.leases.contains_key(&lease)
     }
 
@@ -99,17 +100,17 @@ impl LeaseTable {
     }
 
     /// Returns the id for a new lease: `number`, unless a client has already chosen that.
-    pub(crate) fn free_id(&self, number: u64) -> u64 {
-        let mut ids = std::iter::successors(Some(number), |id| Some(id.wrapping_add(ID_STEP)));
-        ids.find(|id| !self.exists(*id)).unwrap_or(number)
+    pub(crate) fn free_id(&self, number: u64) -> LeaseId {
+        let ids = std::iter::successors(Some(number), |id| Some(id.wrapping_add(ID_STEP)));
+        ids.map(LeaseId).find(|id| !self.exists(*id)).unwrap_or(LeaseId(number))
     }
 
-    pub(crate) fn owner(&self, lease: u64) -> UserId {
+    pub(crate) fn owner(&self, lease: LeaseId) -> UserId {
         self.leases.get(&lease).map_or(NOBODY, |lease| lease.owner)
     }
 
     /// Returns the owners of all leases that have one.
-    pub(crate) fn owners(&self) -> BTreeMap<u64, UserId> {
+    pub(crate) fn owners(&self) -> BTreeMap<LeaseId, UserId> {
         let owned = self.leases.iter().filter(|(_lease, of)| of.owner != NOBODY);
         owned.map(|(lease, of)| (*lease, of.owner)).collect()
     }
@@ -122,33 +123,34 @@ impl LeaseTable {
         &self.counts
     }
 
-    fn insert(&mut self, id: u64, lease: Lease) {
+    fn insert(&mut self, id: LeaseId, lease: Lease) {
         self.end(id);
         *self.counts.entry(lease.owner).or_default() += 1;
         self.leases.insert(id, lease);
     }
 
     /// Inserts a lease, and returns its row.
-    pub(crate) fn begin(&mut self, lease: u64, ttl_ms: u64, owner: UserId) -> Vec<u8> {
+    pub(crate) fn begin(&mut self, lease: LeaseId, ttl_ms: u64, owner: UserId) -> Vec<u8> {
         let begun = Lease { ttl_ms, bound_ms: 0, owner, keys: None };
         self.insert(lease, begun);
         begun.row()
     }
 
     /// Inserts an implicit lease without keys.
-    pub(crate) fn begin_implicit(&mut self, lease: u64, ttl_ms: u64, owner: UserId) {
+    pub(crate) fn begin_implicit(&mut self, lease: LeaseId, ttl_ms: u64, owner: UserId) {
         self.insert(lease, Lease { ttl_ms, bound_ms: 0, owner, keys: Some(0) });
         self.touched.insert(lease);
     }
 
     /// Returns the number of keys of a lease, if it is implicit.
-    pub(crate) fn keys_of(&self, lease: u64) -> Option<u32> {
+    pub(crate) fn keys_of(&self, lease: LeaseId) -> Option<u32> {
         self.leases.get(&lease)?.keys
     }
 
     /// Records that a key has moved between two leases, either of which may be 0.
-    pub(crate) fn move_key(&mut self, from: u64, to: u64) {
-        for (id, change) in [(from, -1), (to, 1)].into_iter().filter(|(id, _)| *id != 0) {
+    pub(crate) fn move_key(&mut self, from: LeaseId, to: LeaseId) {
+        for (id, change) in [(from, -1), (to, 1)].into_iter().filter(|(id, _)| *id != LeaseId::NONE)
+        {
             if let Some(Lease { keys: Some(keys), .. }) = self.leases.get_mut(&id) {
                 *keys = keys.saturating_add_signed(change);
                 self.touched.insert(id);
@@ -157,21 +159,21 @@ impl LeaseTable {
     }
 
     /// Takes the next implicit lease that has changed and still exists. Returns it with its row, unless it has no keys.
-    pub(crate) fn pop_touched(&mut self) -> Option<(u64, Option<Vec<u8>>)> {
+    pub(crate) fn pop_touched(&mut self) -> Option<(LeaseId, Option<Vec<u8>>)> {
         let (id, lease) = std::iter::from_fn(|| self.touched.pop_first())
             .find_map(|id| Some((id, self.leases.get(&id)?)))?;
         Some((id, (lease.keys != Some(0)).then(|| lease.row())))
     }
 
     /// Extends the bound of a lease from `now_ms`. Returns the bound and the row, or `None` if the lease does not exist.
-    pub(crate) fn extend(&mut self, lease: u64, now_ms: u64) -> Option<(u64, Vec<u8>)> {
+    pub(crate) fn extend(&mut self, lease: LeaseId, now_ms: u64) -> Option<(u64, Vec<u8>)> {
         let extended = self.leases.get_mut(&lease)?;
         extended.bound_ms = bound_from(now_ms, extended.ttl_ms);
         Some((extended.bound_ms, extended.row()))
     }
 
     /// Removes a lease, and returns whether it existed.
-    pub(crate) fn end(&mut self, lease: u64) -> bool {
+    pub(crate) fn end(&mut self, lease: LeaseId) -> bool {
         let Some(Lease { owner, .. }) = self.leases.remove(&lease) else { return false };
         match self.count_of(owner) {
             ..=1 => self.counts.remove(&owner),
@@ -181,7 +183,7 @@ impl LeaseTable {
     }
 
     /// Returns the id and the TTL of each lease.
-    pub(crate) fn ttls_ms(&self) -> Vec<(u64, u64)> {
+    pub(crate) fn ttls_ms(&self) -> Vec<(LeaseId, u64)> {
         self.leases.iter().map(|(lease, of)| (*lease, of.ttl_ms)).collect()
     }
 
@@ -198,7 +200,7 @@ impl LeaseTable {
         if key.u8()? != LEASE_PREFIX {
             return Err(key.error("not a lease row"));
         }
-        let lease = u64::from_be_bytes(key.array()?);
+        let lease = LeaseId(u64::from_be_bytes(key.array()?));
         key.finish()?;
         let mut reader = Reader::new(row);
         let format = take_format(&mut reader, NEWEST_FORMAT)?;
@@ -238,25 +240,29 @@ pub const fn bound_from(now_ms: u64, ttl_ms: u64) -> u64 {
 }
 
 /// Returns the log index of the grant, for a lease whose id the store has chosen.
-pub const fn grant_index(lease: u64) -> u64 {
-    lease % ID_STEP
+pub const fn grant_index(lease: LeaseId) -> u64 {
+    lease.0 % ID_STEP
 }
 
-pub(crate) fn lease_key(lease: u64) -> Vec<u8> {
-    [&[LEASE_PREFIX], &lease.to_be_bytes()[..]].concat()
+pub(crate) fn lease_key(lease: LeaseId) -> Vec<u8> {
+    [&[LEASE_PREFIX], &lease.0.to_be_bytes()[..]].concat()
 }
 
 /// Returns the key of the row that attaches `key` to `lease`. An empty `key` yields the prefix of all such rows.
-pub(crate) fn attachment(lease: u64, key: &[u8]) -> Vec<u8> {
-    [&[KEY_PREFIX], &lease.to_be_bytes()[..], key].concat()
+pub(crate) fn attachment(lease: LeaseId, key: &[u8]) -> Vec<u8> {
+    [&[KEY_PREFIX], &lease.0.to_be_bytes()[..], key].concat()
 }
 
 /// The length of the prefix of an [`attachment`].
 pub(crate) const ATTACHMENT_BYTES: usize = 9;
 
 /// Returns the exclusive upper bound of the [`attachment`]s of a lease.
-pub(crate) fn attachments_end(lease: u64) -> Vec<u8> {
-    lease.checked_add(1).map_or_else(|| vec![KEY_PREFIX + 1], |next| attachment(next, b""))
+pub(crate) fn attachments_end(lease: LeaseId) -> Vec<u8> {
+    lease
+        .0
+        .checked_add(1)
+        .map(LeaseId)
+        .map_or_else(|| vec![KEY_PREFIX + 1], |next| attachment(next, b""))
 }
 
 #[cfg(test)]
@@ -267,14 +273,14 @@ mod tests {
     #[test]
     fn lease_rows_round_trip_and_reject_garbage() {
         let mut table = LeaseTable::default();
-        let key = lease_key(7);
-        let begun = table.begin(7, TTL_MS_MAX, NOBODY);
+        let key = lease_key(LeaseId(7));
+        let begun = table.begin(LeaseId(7), TTL_MS_MAX, NOBODY);
         let mut loaded = LeaseTable::default();
         loaded.load_row(&key, &begun).unwrap();
         assert_eq!(loaded, table);
-        let (bound_ms, extended) = table.extend(7, 5).unwrap();
+        let (bound_ms, extended) = table.extend(LeaseId(7), 5).unwrap();
         assert_eq!((bound_ms, begun[0], extended[0]), (5 + 4 * TTL_MS_MAX, 1, 2));
-        assert_eq!(table.extend(8, 5), None);
+        assert_eq!(table.extend(LeaseId(8), 5), None);
         loaded.load_row(&key, &extended).unwrap();
         assert_eq!(loaded, table);
         for row in [begun, extended] {
@@ -283,15 +289,17 @@ mod tests {
             }
             assert!(loaded.load_row(&key[..8], &row).is_err(), "a short key");
         }
-        let owned = table.begin(7, TTL_MS_MAX, 5);
+        let owned = table.begin(LeaseId(7), TTL_MS_MAX, 5);
         loaded.load_row(&key, &owned).unwrap();
-        assert_eq!((&loaded, loaded.owner(7), owned[0]), (&table, 5, 3));
-        table.begin_implicit(7, TTL_MS_MAX, 5);
-        table.move_key(0, 7);
-        let Some((7, Some(implicit))) = table.pop_touched() else { panic!("it has a key") };
+        assert_eq!((&loaded, loaded.owner(LeaseId(7)), owned[0]), (&table, 5, 3));
+        table.begin_implicit(LeaseId(7), TTL_MS_MAX, 5);
+        table.move_key(LeaseId::NONE, LeaseId(7));
+        let Some((LeaseId(7), Some(implicit))) = table.pop_touched() else {
+            panic!("it has a key")
+        };
         loaded.load_row(&key, &implicit).unwrap();
-        assert_eq!((&loaded, loaded.keys_of(7), implicit[0]), (&table, Some(1), 4));
+        assert_eq!((&loaded, loaded.keys_of(LeaseId(7)), implicit[0]), (&table, Some(1), 4));
         assert_eq!(loaded.load_row(&key, &[5, 1]).unwrap_err().what, NEWER, "another format");
-        assert_eq!(attachment(7, b"x"), [b"k", &7_u64.to_be_bytes()[..], b"x"].concat());
+        assert_eq!(attachment(LeaseId(7), b"x"), [b"k", &7_u64.to_be_bytes()[..], b"x"].concat());
     }
 }

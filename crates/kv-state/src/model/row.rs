@@ -10,7 +10,7 @@
 //! is the index of the put within its revision.
 
 use bytes::Bytes;
-use kv_types::KeyValue;
+use kv_types::{KeyValue, LeaseId, Revision};
 use lsm_store::{FillCache, IterOptions, LazyValue};
 use lsm_table::coding::{DecodeError, MAX_VARINT_BYTES, Reader, put_varint};
 use serde::{Serialize, de::DeserializeOwned};
@@ -34,9 +34,9 @@ pub(crate) fn headers_only() -> IterOptions {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct RowHeader {
-    pub(crate) create_revision: u64,
+    pub(crate) create_revision: Revision,
     pub(crate) version: u64,
-    pub(crate) lease: u64,
+    pub(crate) lease: LeaseId,
     pub(crate) ordinal: u64,
 }
 
@@ -106,7 +106,7 @@ pub(crate) const fn malformed(source: DecodeError) -> ApplyError {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Row {
     pub(crate) header: RowHeader,
-    pub(crate) mod_revision: u64,
+    pub(crate) mod_revision: Revision,
     pub(crate) value: Bytes,
     /// The length of the value, even if it has not been read. `None` if the row has not been looked up at all.
     pub(crate) value_len: Option<usize>,
@@ -125,7 +125,12 @@ impl LazyRow {
     pub(crate) fn decode(stored: LazyValue) -> Result<Self, DecodeError> {
         let (header, layout) = RowHeader::decode(stored.head())?;
         let value_len = Some(layout.value_len(stored.value_len()));
-        let row = Row { header, mod_revision: stored.sequence().0, value: Bytes::new(), value_len };
+        let row = Row {
+            header,
+            mod_revision: Revision(stored.sequence().0),
+            value: Bytes::new(),
+            value_len,
+        };
         Ok(Self { row, stored: Some((stored, layout)) })
     }
 
@@ -158,7 +163,12 @@ impl From<Row> for LazyRow {
 
 impl RowHeader {
     /// Returns the header for a put at `revision` that replaces `before`.
-    pub(crate) fn after(before: Option<&Row>, revision: u64, lease: u64, ordinal: u64) -> Self {
+    pub(crate) fn after(
+        before: Option<&Row>,
+        revision: Revision,
+        lease: LeaseId,
+        ordinal: u64,
+    ) -> Self {
         let before = before.map(|row| row.header);
         Self {
             create_revision: before.map_or(revision, |header| header.create_revision),
@@ -177,7 +187,7 @@ impl RowHeader {
         out.clear();
         out.reserve(HEADER_BYTES_MAX + value.len());
         out.push(format);
-        for number in [self.create_revision, self.version, self.lease, self.ordinal] {
+        for number in [self.create_revision.0, self.version, self.lease.0, self.ordinal] {
             put_varint(out, number);
         }
         out.extend_from_slice(value);
@@ -188,9 +198,9 @@ impl RowHeader {
         let mut reader = Reader::new(bytes);
         let format = take_format(&mut reader, COMPRESSED)?;
         let header = Self {
-            create_revision: reader.varint()?,
+            create_revision: Revision(reader.varint()?),
             version: reader.varint()?,
-            lease: reader.varint()?,
+            lease: LeaseId(reader.varint()?),
             ordinal: reader.varint()?,
         };
         let at = reader.position();
@@ -202,18 +212,18 @@ impl RowHeader {
 }
 
 impl Row {
-    pub(crate) const fn new(header: RowHeader, mod_revision: u64, value: Bytes) -> Self {
+    pub(crate) const fn new(header: RowHeader, mod_revision: Revision, value: Bytes) -> Self {
         Self { header, mod_revision, value_len: Some(value.len()), value }
     }
 
     /// Returns a placeholder for a row that is deleted without being read. Only its lease and `value_len` are valid.
-    pub(crate) const fn unread(lease: u64, value_len: Option<usize>) -> Self {
-        let header = RowHeader { create_revision: 0, version: 0, lease, ordinal: 0 };
-        Self { header, mod_revision: 0, value: Bytes::new(), value_len }
+    pub(crate) const fn unread(lease: LeaseId, value_len: Option<usize>) -> Self {
+        let header = RowHeader { create_revision: Revision::ZERO, version: 0, lease, ordinal: 0 };
+        Self { header, mod_revision: Revision::ZERO, value: Bytes::new(), value_len }
     }
 
     /// Decodes a row.
-    pub(crate) fn decode(bytes: &Bytes, mod_revision: u64) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(bytes: &Bytes, mod_revision: Revision) -> Result<Self, DecodeError> {
         let (header, layout) = RowHeader::decode(bytes)?;
         Ok(Self::new(header, mod_revision, layout.value(bytes)?))
     }
@@ -237,12 +247,17 @@ mod tests {
 
     #[test]
     fn row_encoding_is_stable() {
-        let header = RowHeader { create_revision: 300, version: 2, lease: 0, ordinal: 1 };
+        let header = RowHeader {
+            create_revision: Revision(300),
+            version: 2,
+            lease: LeaseId::NONE,
+            ordinal: 1,
+        };
         let mut bytes = Vec::new();
         header.encode_with(Encoded::Plain(b"v"), &mut bytes);
         assert_eq!(bytes, [1, 0xac, 2, 2, 0, 1, b'v'], "format, 300, 2, 0, 1, value");
-        let row = Row::decode(&Bytes::from(bytes), 301).unwrap();
-        assert_eq!(row, Row::new(header, 301, Bytes::from_static(b"v")));
+        let row = Row::decode(&Bytes::from(bytes), Revision(301)).unwrap();
+        assert_eq!(row, Row::new(header, Revision(301), Bytes::from_static(b"v")));
 
         let mut bytes = Vec::new();
         header.encode_with(Encoded::Compressed(&compressed::compress(b"v")), &mut bytes);
@@ -251,7 +266,7 @@ mod tests {
             [2, 0xac, 2, 2, 0, 1, 1, 0, 0, 0, 0x10, b'v'],
             "then length and LZ4 block"
         );
-        assert_eq!(Row::decode(&Bytes::from(bytes), 301).unwrap(), row);
+        assert_eq!(Row::decode(&Bytes::from(bytes), Revision(301)).unwrap(), row);
     }
 
     #[test]

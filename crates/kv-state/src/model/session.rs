@@ -29,7 +29,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use kv_types::{Resource, SessionTag};
+use kv_types::{LeaseId, Resource, Revision, SessionTag};
 use lsm_table::coding::{DecodeError, Reader, put_varint};
 
 use crate::{
@@ -63,25 +63,25 @@ const ROW_PREFIX: u8 = b's';
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Reply {
     /// A value was stored.
-    Written { revision: u64 },
+    Written { revision: Revision },
     /// Keys were deleted.
-    Deleted { revision: u64, count: u64 },
+    Deleted { revision: Revision, count: u64 },
     /// The condition did not hold at this revision.
-    Refused { revision: u64 },
+    Refused { revision: Revision },
     /// A transaction was executed. `revision` is the store's afterwards, and its own if it `wrote`.
-    Transacted { revision: u64, wrote: bool },
+    Transacted { revision: Revision, wrote: bool },
     /// A lease was granted.
-    Leased { lease: u64 },
+    Leased { lease: LeaseId },
     /// The lease does not exist, or could not be granted. Nothing changed.
-    NoLease { lease: u64 },
+    NoLease { lease: LeaseId },
     /// History was compacted.
-    Compacted { oldest: u64 },
+    Compacted { oldest: Revision },
     /// The requested revision is in the future. Nothing changed.
-    Future { requested: u64, current: u64 },
+    Future { requested: Revision, current: Revision },
     /// An access change was rejected, with this code.
     Unchanged { why: u64 },
     /// The requested revision is compacted. Nothing changed.
-    Past { requested: u64, oldest: u64 },
+    Past { requested: Revision, oldest: Revision },
     /// The values to store were too large. Nothing changed.
     TooLarge { bytes: u64 },
     /// The response would have been too large. Nothing changed. From feature level 4.
@@ -94,16 +94,16 @@ impl Reply {
     /// Returns the kind and the two numbers that are stored in a row.
     const fn parts(self) -> (u8, u64, u64) {
         match self {
-            Self::Written { revision } => (1, revision, 0),
-            Self::Deleted { revision, count } => (2, revision, count),
-            Self::Refused { revision } => (3, revision, 0),
-            Self::Transacted { revision, wrote } => (4, revision, wrote as u64),
-            Self::Leased { lease } => (5, lease, 0),
-            Self::NoLease { lease } => (6, lease, 0),
-            Self::Compacted { oldest } => (7, oldest, 0),
-            Self::Future { requested, current } => (8, requested, current),
+            Self::Written { revision } => (1, revision.0, 0),
+            Self::Deleted { revision, count } => (2, revision.0, count),
+            Self::Refused { revision } => (3, revision.0, 0),
+            Self::Transacted { revision, wrote } => (4, revision.0, wrote as u64),
+            Self::Leased { lease } => (5, lease.0, 0),
+            Self::NoLease { lease } => (6, lease.0, 0),
+            Self::Compacted { oldest } => (7, oldest.0, 0),
+            Self::Future { requested, current } => (8, requested.0, current.0),
             Self::Unchanged { why } => (9, why, 0),
-            Self::Past { requested, oldest } => (10, requested, oldest),
+            Self::Past { requested, oldest } => (10, requested.0, oldest.0),
             Self::TooLarge { bytes } => (11, bytes, 0),
             Self::ResponseTooLarge { bytes } => (12, bytes, 0),
             Self::OverLimit { subject, resource } => (13, subject, resource as u64),
@@ -112,16 +112,16 @@ impl Reply {
 
     fn from_parts(kind: u8, first: u64, second: u64) -> Option<Self> {
         Some(match kind {
-            1 => Self::Written { revision: first },
-            2 => Self::Deleted { revision: first, count: second },
-            3 => Self::Refused { revision: first },
-            4 => Self::Transacted { revision: first, wrote: second != 0 },
-            5 => Self::Leased { lease: first },
-            6 => Self::NoLease { lease: first },
-            7 => Self::Compacted { oldest: first },
-            8 => Self::Future { requested: first, current: second },
+            1 => Self::Written { revision: Revision(first) },
+            2 => Self::Deleted { revision: Revision(first), count: second },
+            3 => Self::Refused { revision: Revision(first) },
+            4 => Self::Transacted { revision: Revision(first), wrote: second != 0 },
+            5 => Self::Leased { lease: LeaseId(first) },
+            6 => Self::NoLease { lease: LeaseId(first) },
+            7 => Self::Compacted { oldest: Revision(first) },
+            8 => Self::Future { requested: Revision(first), current: Revision(second) },
             9 => Self::Unchanged { why: first },
-            10 => Self::Past { requested: first, oldest: second },
+            10 => Self::Past { requested: Revision(first), oldest: Revision(second) },
             11 => Self::TooLarge { bytes: first },
             12 => Self::ResponseTooLarge { bytes: first },
             13 => Self::OverLimit {
@@ -405,7 +405,7 @@ mod tests {
         SessionTag { session: 5, sequence, lowest_unacknowledged }
     }
 
-    const DONE: Reply = Reply::Written { revision: 9 };
+    const DONE: Reply = Reply::Written { revision: Revision(9) };
 
     fn table() -> SessionTable {
         let mut table = SessionTable::default();
@@ -430,16 +430,16 @@ mod tests {
                 DedupResult::New,
                 "{sequence}, in any order"
             );
-            table.remember(tag(sequence, 1), Reply::Written { revision: sequence });
+            table.remember(tag(sequence, 1), Reply::Written { revision: Revision(sequence) });
         }
-        let second = Reply::Written { revision: 2 };
+        let second = Reply::Written { revision: Revision(2) };
         assert_eq!(table.check(tag(2, 1), NOBODY, 2_000), DedupResult::Repeat(second), "a retry");
         assert_eq!(table.check(tag(4, 3), NOBODY, 2_000), DedupResult::New, "acknowledges 1 and 2");
         let retry = table.check(tag(2, 1), NOBODY, 2_000);
         assert_matches!(retry, DedupResult::OutOfOrder(_), "an acknowledged one: {retry:?}");
         assert_eq!(
             table.check(tag(3, 1), NOBODY, 2_000),
-            DedupResult::Repeat(Reply::Written { revision: 3 }),
+            DedupResult::Repeat(Reply::Written { revision: Revision(3) }),
             "kept"
         );
     }
@@ -489,8 +489,8 @@ mod tests {
         table.register(6, NOBODY, 1_500);
         for (sequence, reply) in [
             (2, DONE),
-            (4, Reply::Deleted { revision: 3, count: 7 }),
-            (5, Reply::Refused { revision: 3 }),
+            (4, Reply::Deleted { revision: Revision(3), count: 7 }),
+            (5, Reply::Refused { revision: Revision(3) }),
         ] {
             assert_eq!(
                 table.check(tag(sequence, 2), NOBODY, 2_000),

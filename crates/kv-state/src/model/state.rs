@@ -10,6 +10,7 @@
 //! Format 3 is written from level 2 on, format 4 once a command of level 4 has set one of its fields, and format 5 while a backup
 //! holds history.
 
+use kv_types::Revision;
 use lsm_store::Position;
 use lsm_table::coding::{DecodeError, Reader};
 use raft_core::{LogIndex, LogPos, Term};
@@ -20,15 +21,12 @@ use crate::{jobs::Applied, level::Level, model::timeline::WallClock};
 /// The newest format that this release reads.
 const NEWEST_FORMAT: u8 = 5;
 
-/// The revision of a new store. The first write creates the next one.
-pub const FIRST_REVISION: u64 = 1;
-
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct State {
     /// The last entry applied.
     pub(crate) pos: LogPos,
     /// The store's revision.
-    pub(crate) revision: u64,
+    pub(crate) revision: Revision,
     /// Cluster time in milliseconds. It never decreases.
     pub(crate) cluster_time_ms: u64,
     /// A hash chain over every command and its effect. It is equal on all nodes at the same position.
@@ -38,14 +36,14 @@ pub(crate) struct State {
     /// The number of open sessions.
     pub(crate) sessions: u64,
     /// The compaction revision; 0 before the first compaction.
-    pub(crate) compacted: u64,
+    pub(crate) compacted: Revision,
     /// The active feature level.
     pub(crate) level: Level,
     pub(crate) clock: WallClock,
     /// The time of the state in the latest backup, in milliseconds since the Unix epoch; 0 if none was recorded.
     pub(crate) backup_unix_ms: u64,
     /// The oldest revision that a backup holds; 0 if none does.
-    pub(crate) held: u64,
+    pub(crate) held: Revision,
     /// The size of the commands that have created revisions while `held` was set.
     pub(crate) written: u64,
 }
@@ -55,9 +53,9 @@ pub(crate) struct State {
 pub(crate) struct StateChange {
     /// The outcome code.
     pub(crate) outcome: u64,
-    pub(crate) revision: u64,
+    pub(crate) revision: Revision,
     pub(crate) count: u64,
-    pub(crate) create_revision: u64,
+    pub(crate) create_revision: Revision,
     pub(crate) version: u64,
     /// A hash over keys or sessions that the command's own bytes do not name.
     pub(crate) others: u64,
@@ -79,16 +77,16 @@ impl State {
     pub(crate) fn load(position: &Position, data_sequence: u64) -> Result<Self, DecodeError> {
         let mut state = Self {
             pos: LogPos { term: Term(position.term), index: LogIndex(position.index) },
-            revision: data_sequence.max(FIRST_REVISION),
+            revision: Revision(data_sequence).max(Revision::FIRST),
             cluster_time_ms: 0,
             hash: 0,
             session_changes: 0,
             sessions: 0,
-            compacted: 0,
+            compacted: Revision::ZERO,
             level: Level::ONE,
             clock: WallClock::default(),
             backup_unix_ms: 0,
-            held: 0,
+            held: Revision::ZERO,
             written: 0,
         };
         if position.index == 0 && position.extra.is_empty() {
@@ -104,18 +102,19 @@ impl State {
         state.session_changes = reader.u64()?;
         state.sessions = reader.u64()?;
         if format > 1 {
-            state.compacted = reader.u64()?;
+            state.compacted = Revision(reader.u64()?);
         }
         if format > 2 {
             let level = u16::from_le_bytes(reader.array()?);
             state.level = Level::new(level).ok_or_else(|| reader.error("a level of 0"))?;
         }
         if format > 3 {
-            state.clock = WallClock { offset_ms: reader.u64()?, ordered_from: reader.u64()? };
+            state.clock =
+                WallClock { offset_ms: reader.u64()?, ordered_from: Revision(reader.u64()?) };
             state.backup_unix_ms = reader.u64()?;
         }
         if format > 4 {
-            (state.held, state.written) = (reader.u64()?, reader.u64()?);
+            (state.held, state.written) = (Revision(reader.u64()?), reader.u64()?);
         }
         reader.finish()?;
         Ok(state)
@@ -124,16 +123,16 @@ impl State {
     /// Encodes the fields that the position stores in addition to the index and term.
     pub(crate) fn extra(&self) -> Vec<u8> {
         let Self { cluster_time_ms, hash, session_changes, sessions, compacted, level, .. } = *self;
-        let times = [self.clock.offset_ms, self.clock.ordered_from, self.backup_unix_ms];
+        let times = [self.clock.offset_ms, self.clock.ordered_from.0, self.backup_unix_ms];
         let format = match times {
-            _ if self.held > 0 => 5,
+            _ if self.held > Revision::ZERO => 5,
             [0, 0, 0] if level < Level::TWO => 2,
             [0, 0, 0] => 3,
             _ => 4,
         };
         let mut extra = Vec::with_capacity(83);
         extra.push(format);
-        for number in [cluster_time_ms, hash, session_changes, sessions, compacted] {
+        for number in [cluster_time_ms, hash, session_changes, sessions, compacted.0] {
             extra.extend_from_slice(&number.to_le_bytes());
         }
         if format > 2 {
@@ -143,7 +142,9 @@ impl State {
             extra.extend_from_slice(times.map(u64::to_le_bytes).as_flattened());
         }
         if format > 4 {
-            extra.extend_from_slice([self.held, self.written].map(u64::to_le_bytes).as_flattened());
+            extra.extend_from_slice(
+                [self.held.0, self.written].map(u64::to_le_bytes).as_flattened(),
+            );
         }
         extra
     }
@@ -164,13 +165,13 @@ impl State {
     }
 
     /// Returns the oldest readable revision.
-    pub(crate) fn floor(&self) -> u64 {
-        self.compacted.max(FIRST_REVISION)
+    pub(crate) fn floor(&self) -> Revision {
+        self.compacted.max(Revision::FIRST)
     }
 
     /// Returns the oldest revision that the engine keeps. It never decreases.
-    pub(crate) fn kept(&self) -> u64 {
-        if self.held > 0 { self.floor().min(self.held) } else { self.floor() }
+    pub(crate) fn kept(&self) -> Revision {
+        if self.held > Revision::ZERO { self.floor().min(self.held) } else { self.floor() }
     }
 
     /// Adds a command and its effect to the hash chain.
@@ -182,9 +183,9 @@ impl State {
             body_hash,
             index.0,
             outcome,
-            revision,
+            revision.0,
             count,
-            create_revision,
+            create_revision.0,
             version,
             others,
         ]) {
@@ -208,16 +209,16 @@ mod tests {
         ] {
             let state = State {
                 pos: LogPos { term: Term(3), index: LogIndex(9) },
-                revision: 7,
+                revision: Revision(7),
                 cluster_time_ms: 11,
                 hash: 13,
                 session_changes: 17,
                 sessions: 19,
-                compacted: 5,
+                compacted: Revision(5),
                 level,
-                clock: WallClock { offset_ms: 23 * times, ordered_from: 3 * times },
+                clock: WallClock { offset_ms: 23 * times, ordered_from: Revision(3 * times) },
                 backup_unix_ms: 29 * times,
-                held: u64::from(format / 5) * 2,
+                held: Revision(u64::from(format / 5) * 2),
                 written: u64::from(format / 5) * 31,
             };
             let extra = state.extra();
@@ -241,9 +242,9 @@ mod tests {
         let mut seen = vec![hash(1, b"a", base), hash(2, b"a", base), hash(1, b"b", base)];
         for change in [
             StateChange { outcome: 1, ..base },
-            StateChange { revision: 1, ..base },
+            StateChange { revision: Revision(1), ..base },
             StateChange { count: 1, ..base },
-            StateChange { create_revision: 1, ..base },
+            StateChange { create_revision: Revision(1), ..base },
             StateChange { version: 1, ..base },
             StateChange { others: 1, ..base },
         ] {

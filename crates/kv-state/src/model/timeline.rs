@@ -21,6 +21,7 @@
 
 use std::sync::Arc;
 
+use kv_types::{LeaseId, Revision};
 use lsm_table::coding::{DecodeError, Reader, put_length_prefixed, put_varint};
 
 /// The first byte of the timeline's keys.
@@ -40,13 +41,13 @@ pub(crate) struct WallClock {
     /// Unix time minus cluster time in milliseconds, wrapping.
     pub(crate) offset_ms: u64,
     /// The revision from which on times are complete and never decrease; 0 until a leader has logged its clock.
-    pub(crate) ordered_from: u64,
+    pub(crate) ordered_from: Revision,
 }
 
 impl WallClock {
     /// Converts a cluster time to Unix time, if a leader has logged its clock.
     pub(crate) fn unix_ms(self, cluster_ms: u64) -> Option<u64> {
-        (self.ordered_from > 0).then(|| cluster_ms.wrapping_add(self.offset_ms))
+        (self.ordered_from > Revision::ZERO).then(|| cluster_ms.wrapping_add(self.offset_ms))
     }
 }
 
@@ -64,33 +65,36 @@ pub(crate) enum Writer {
 /// The revisions from `first` up to the next span, or to the end of the row.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Span {
-    pub(crate) first: u64,
+    pub(crate) first: Revision,
     pub(crate) unix_ms: u64,
     pub(crate) writer: Writer,
 }
 
 /// Returns the key of the row that holds `revision`.
-pub(crate) fn row_key(revision: u64) -> [u8; 9] {
+pub(crate) fn row_key(revision: Revision) -> [u8; 9] {
     let mut key = [TIMELINE_PREFIX; 9];
-    key[1..].copy_from_slice(&(revision / ROW_REVISIONS).to_be_bytes());
+    key[1..].copy_from_slice(&(revision.0 / ROW_REVISIONS).to_be_bytes());
     key
 }
 
 /// Returns the key that records a lease which `revision` has created.
-pub(crate) fn lease_key(revision: u64, lease: u64) -> Vec<u8> {
-    [&row_key(revision)[..], &[(revision % ROW_REVISIONS) as u8], &lease.to_be_bytes()].concat()
+pub(crate) fn lease_key(revision: Revision, lease: LeaseId) -> Vec<u8> {
+    [&row_key(revision)[..], &[(revision.0 % ROW_REVISIONS) as u8], &lease.0.to_be_bytes()].concat()
 }
 
 /// Returns the revision, the id and the TTL of a lease, or `None` for a row of spans.
-pub(crate) fn decode_lease(key: &[u8], row: &[u8]) -> Result<Option<(u64, u64, u64)>, DecodeError> {
+pub(crate) fn decode_lease(
+    key: &[u8],
+    row: &[u8],
+) -> Result<Option<(Revision, LeaseId, u64)>, DecodeError> {
     let mut key = Reader::new(key);
     key.u8()?;
-    let start = u64::from_be_bytes(key.array()?).saturating_mul(ROW_REVISIONS);
+    let start = Revision(u64::from_be_bytes(key.array()?).saturating_mul(ROW_REVISIONS));
     if key.is_empty() {
         return Ok(None);
     }
-    let revision = start.saturating_add(key.u8()?.into());
-    Ok(Some((revision, u64::from_be_bytes(key.array()?), Reader::new(row).varint()?)))
+    let revision = start + u64::from(key.u8()?);
+    Ok(Some((revision, LeaseId(u64::from_be_bytes(key.array()?)), Reader::new(row).varint()?)))
 }
 
 /// Encodes the spans of one row.
@@ -98,7 +102,7 @@ pub(crate) fn encode(spans: &[Span]) -> Vec<u8> {
     let mut row = Vec::with_capacity(8 + 4 * spans.len());
     let mut previous_ms = 0;
     for (at, Span { first, unix_ms, writer }) in spans.iter().enumerate() {
-        row.push((first % ROW_REVISIONS) as u8);
+        row.push((first.0 % ROW_REVISIONS) as u8);
         put_varint(&mut row, unix_ms.wrapping_sub(previous_ms));
         previous_ms = *unix_ms;
         match writer {
@@ -122,11 +126,11 @@ pub(crate) fn encode(spans: &[Span]) -> Vec<u8> {
 pub(crate) fn decode(key: &[u8], row: &[u8]) -> Result<Vec<Span>, DecodeError> {
     let mut reader = Reader::new(key);
     reader.u8()?;
-    let start = u64::from_be_bytes(reader.array()?).saturating_mul(ROW_REVISIONS);
+    let start = Revision(u64::from_be_bytes(reader.array()?).saturating_mul(ROW_REVISIONS));
     reader.finish()?;
     let (mut reader, mut spans, mut unix_ms) = (Reader::new(row), Vec::<Span>::new(), 0_u64);
     while !reader.is_empty() {
-        let first = start.saturating_add(reader.u8()?.into());
+        let first = start + u64::from(reader.u8()?);
         unix_ms = unix_ms.wrapping_add(reader.varint()?);
         let writer = match reader.u8()? {
             ANONYMOUS => Writer::Anonymous,
@@ -150,15 +154,18 @@ mod tests {
     fn row_format_is_stable_and_names_a_user_once() {
         let span = |first, unix_ms, writer| Span { first, unix_ms, writer };
         let spans = [
-            span(128, 300, Writer::Foreign),
-            span(130, 301, Writer::User("al".into())),
-            span(131, 301, Writer::Anonymous),
-            span(191, 305, Writer::User("al".into())),
+            span(Revision(128), 300, Writer::Foreign),
+            span(Revision(130), 301, Writer::User("al".into())),
+            span(Revision(131), 301, Writer::Anonymous),
+            span(Revision(191), 305, Writer::User("al".into())),
         ];
         let row = encode(&spans);
         assert_eq!(row, [0, 0xac, 2, 1, 2, 1, 2, 2, b'a', b'l', 3, 0, 0, 63, 4, 4]);
-        assert_eq!(decode(&row_key(150), &row).unwrap(), spans);
-        assert!(decode(&row_key(0), &[0, 1, 3]).is_err(), "a span cannot refer to itself");
-        assert!(decode(&row_key(0), &row[..9]).is_err(), "a name is cut off");
+        assert_eq!(decode(&row_key(Revision(150)), &row).unwrap(), spans);
+        assert!(
+            decode(&row_key(Revision::ZERO), &[0, 1, 3]).is_err(),
+            "a span cannot refer to itself"
+        );
+        assert!(decode(&row_key(Revision::ZERO), &row[..9]).is_err(), "a name is cut off");
     }
 }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kv_types::{Change, Fault, KeyRange, Threshold, WatchRequest};
+use kv_types::{Change, Fault, KeyRange, Revision, Threshold, WatchRequest};
 use lsm_store::{Error, SequenceNumber, Store, View};
 use parking_lot::Mutex;
 
@@ -44,7 +44,7 @@ pub(super) struct Backlog {
 #[derive(Debug, Default)]
 struct State {
     /// The last pages that left their readers behind, each as the hash of its ranges and its last revision.
-    pauses: VecDeque<(u64, u64)>,
+    pauses: VecDeque<(u64, Revision)>,
     sorted: Vec<Arc<SortedHistory>>,
     /// The number of times that the cache was dropped, which also discards a sort in progress.
     epoch: u64,
@@ -56,16 +56,16 @@ struct State {
 struct SortedHistory {
     ranges: Vec<KeyRange>,
     hash: u64,
-    after: u64,
-    upto: u64,
+    after: Revision,
+    upto: Revision,
     /// A snapshot or an import may replace the history.
-    origin: (Weak<Store>, u64),
+    origin: (Weak<Store>, Revision),
     /// `None` if the disk has no room, so that the sort is not attempted for each page.
     records: Option<Sorted>,
 }
 
 impl SortedHistory {
-    fn continues(&self, (hash, after): (u64, u64)) -> bool {
+    fn continues(&self, (hash, after): (u64, Revision)) -> bool {
         self.hash == hash && (self.after..self.upto).contains(&after)
     }
 }
@@ -85,7 +85,7 @@ impl StateReader {
     }
 
     /// Records that a page of the changes to `ranges` has ended before the current revision.
-    pub(super) fn pause_backlog(&self, ranges: &[KeyRange], revision: u64) {
+    pub(super) fn pause_backlog(&self, ranges: &[KeyRange], revision: Revision) {
         let mut state = self.backlog.state.lock();
         let State { pauses, sorted, .. } = &mut *state;
         pauses.truncate(PAGES_REMEMBERED.get() - 1);
@@ -101,9 +101,9 @@ impl StateReader {
         &self,
         base: &HistoryPin,
         request: &WatchRequest,
-        current: u64,
+        current: Revision,
         allowance: Allowance<'_>,
-    ) -> Result<Option<(Vec<Change>, u64)>, Fault> {
+    ) -> Result<Option<(Vec<Change>, Revision)>, Fault> {
         let Some(history) = self.sorted_history(base, request, current)? else { return Ok(None) };
         let Some(records) = &history.records else { return Ok(None) };
         let mut page = Page::new(self, base, request, history.upto.min(current));
@@ -130,7 +130,7 @@ impl StateReader {
         &self,
         base: &HistoryPin,
         &WatchRequest { ref ranges, after, .. }: &WatchRequest,
-        current: u64,
+        current: Revision,
     ) -> Result<Option<Arc<SortedHistory>>, Fault> {
         let (origin, hash) = ((Arc::downgrade(&self.engine()), self.pins_from()), hash_of(ranges));
         let state = self.backlog.state.lock();
@@ -171,11 +171,12 @@ impl StateReader {
         &self,
         view: &View,
         ranges: &[KeyRange],
-        after: u64,
+        after: Revision,
     ) -> Result<Option<Sorter<'_>>, Error> {
         let (mut sorter, mut payload, mut index) = (self.sorter(), Vec::new(), 0);
         for (lower, upper) in ranges.iter().filter(|it| !it.is_empty()).map(bounds) {
-            let mut versions = view.changes(DATA, SequenceNumber(after + 1), lower, upper)?.sizes();
+            let mut versions =
+                view.changes(DATA, SequenceNumber((after + 1).0), lower, upper)?.sizes();
             while let Some(version) = versions.next()? {
                 let (row, len) = version.value.unwrap_or_default();
                 let is_whole = len == row.len() && len <= WHOLE_BYTES_MAX.get();
@@ -183,7 +184,8 @@ impl StateReader {
                 payload.extend_from_slice(version.key);
                 payload.extend_from_slice(if is_whole { row } else { &[] });
                 index += 1;
-                let (position, size) = (position(version.sequence.0, 0, index), version.key.len());
+                let (position, size) =
+                    (position(Revision(version.sequence.0), 0, index), version.key.len());
                 if sorter.push(Record { position, size, is_whole, payload: &payload }).is_err() {
                     return Ok(None);
                 }

@@ -9,7 +9,9 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use kv_types::{Check, CompareKeys, Condition, Fault, KeyRange, Projection, Threshold};
+use kv_types::{
+    Check, CompareKeys, Condition, Fault, KeyRange, LeaseId, Projection, Revision, Threshold,
+};
 use lsm_store::{View, formats::Formats, perf};
 
 use crate::{
@@ -67,14 +69,14 @@ enum Step {
     Key(Bytes),
     Scan(Scan),
     DeleteRange(KeyRange),
-    RevokeLease(u64),
+    RevokeLease(LeaseId),
 }
 
 /// A read of a range, and the conditions that end it early.
 #[derive(Debug)]
 struct Scan {
     range: KeyRange,
-    revision: Option<u64>,
+    revision: Option<Revision>,
     limit: Option<u64>,
     reads_values: bool,
     /// Only counts, and so skips the keys that the census knows.
@@ -202,7 +204,7 @@ impl Footprint {
     }
 
     /// Measures the response that a transaction would get now, to see whether it fits.
-    fn check_response(&self, reader: &StateReader, revision: u64) -> Result<(), Fault> {
+    fn check_response(&self, reader: &StateReader, revision: Revision) -> Result<(), Fault> {
         let Some(txn) = Txn::of(&self.operation) else { return Ok(()) };
         match reader.check_txn_response(txn, revision) {
             Err(error @ Fault::ResponseTooLarge { .. }) => Err(error),
@@ -342,7 +344,7 @@ impl Meter<'_> {
             return self.walk(&view, scan, &scan.range, with_values);
         }
         let Survey { keys, gaps } =
-            self.reader.census.lock().survey(&scan.range, view.sequence(DATA).0);
+            self.reader.census.lock().survey(&scan.range, Revision(view.sequence(DATA).0));
         self.used.known_entries += keys;
         self.read(keys, 0)?;
         gaps.iter().try_for_each(|gap| self.walk(&view, scan, gap, false))
@@ -395,7 +397,7 @@ impl Meter<'_> {
         Ok((listing.map_err(|error| self.reader.storage(&error))?, usage))
     }
 
-    fn revoke(&mut self, lease: u64) -> Result<(), Fault> {
+    fn revoke(&mut self, lease: LeaseId) -> Result<(), Fault> {
         let reader = self.reader;
         let failed = |error| reader.storage(&error);
         let (first, end) = (attachment(lease, b""), attachments_end(lease));

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use kv_types::{Fault, KeyRange, Threshold};
+use kv_types::{Fault, KeyRange, Revision, Threshold};
 use lsm_store::{IterOptions, View};
 
 use crate::{
@@ -30,7 +30,8 @@ impl StateReader {
         deadline: Option<Instant>,
     ) -> Result<u64, Fault> {
         let limit = limit.unwrap_or(u64::MAX);
-        let Survey { mut keys, gaps } = self.census.lock().survey(range, view.sequence(DATA).0);
+        let Survey { mut keys, gaps } =
+            self.census.lock().survey(range, Revision(view.sequence(DATA).0));
         let mut steps = 0;
         let mut step = || {
             steps += 1;
@@ -63,7 +64,7 @@ impl StateReader {
         // The bounds are copied, since they may share the buffer of a request.
         let learn = |segments: Vec<Segment>, end: Option<&[u8]>| {
             let end = end.map(Bytes::copy_from_slice);
-            self.census.lock().learn(segments, end, view.sequence(DATA).0);
+            self.census.lock().learn(segments, end, Revision(view.sequence(DATA).0));
         };
         let segment = |start: &[u8], keys: u64| Segment {
             start: Bytes::copy_from_slice(start),

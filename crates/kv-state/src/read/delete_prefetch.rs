@@ -8,7 +8,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use kv_types::{KeyRange, Threshold};
+use kv_types::{KeyRange, Revision, Threshold};
 use lsm_store::{FillCache, IterOptions, View};
 use lsm_table::coding::{DecodeError, Reader, put_varint};
 use parking_lot::Mutex;
@@ -35,7 +35,7 @@ pub(crate) struct Listings(Arc<Mutex<VecDeque<Listing>>>);
 pub(crate) struct Listing {
     range: KeyRange,
     /// The revision at which the keys were listed.
-    pub(crate) revision: u64,
+    pub(crate) revision: Revision,
     /// For each key: the length of the prefix shared with the previous key, the suffix length, the suffix, the lease, and the
     /// length of the value.
     keys: Vec<u8>,
@@ -98,14 +98,18 @@ impl Listing {
             put_varint(&mut keys, shared as u64);
             put_varint(&mut keys, rest.len() as u64);
             keys.extend_from_slice(rest);
-            put_varint(&mut keys, header.lease);
+            put_varint(&mut keys, header.lease.0);
             put_varint(&mut keys, layout.value_len(len) as u64);
             last.truncate(shared);
             last.extend_from_slice(rest);
             is_valid = iter.next()?;
         }
         let (range, revision) = (range.clone(), view.sequence(DATA).0);
-        Ok((keys.len() <= LISTED_BYTES_MAX.get()).then_some(Self { range, revision, keys }))
+        Ok((keys.len() <= LISTED_BYTES_MAX.get()).then_some(Self {
+            range,
+            revision: Revision(revision),
+            keys,
+        }))
     }
 
     pub(crate) fn keys(&self) -> ListingCursor<'_> {

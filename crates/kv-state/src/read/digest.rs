@@ -127,7 +127,7 @@ fn hash_row(hasher: &mut Xxh3, partition: PartitionId, row: &Iter) -> usize {
     if partition == DATA
         && let Ok((header, layout)) = RowHeader::decode(value)
     {
-        for number in [row.sequence().0, header.create_revision, header.version, header.lease] {
+        for number in [row.sequence().0, header.create_revision.0, header.version, header.lease.0] {
             hasher.update(&number.to_le_bytes());
         }
         value = &value[layout.at..];

@@ -11,7 +11,7 @@ use std::{
     },
 };
 
-use kv_types::{Change, Threshold, WatchRequest};
+use kv_types::{Change, Revision, Threshold, WatchRequest};
 use parking_lot::RwLock;
 
 use crate::{
@@ -75,13 +75,13 @@ struct Ring {
     changes: VecDeque<Change>,
     bytes: usize,
     /// The cache has all events after this revision.
-    complete_after: u64,
+    complete_after: Revision,
     /// The store's revision.
-    revision: u64,
+    revision: Revision,
 }
 
 impl Ring {
-    fn after(&self, after: u64) -> Option<impl Iterator<Item = &Change>> {
+    fn after(&self, after: Revision) -> Option<impl Iterator<Item = &Change>> {
         let from = self.changes.partition_point(|change| change.revision <= after);
         (after >= self.complete_after).then(|| self.changes.range(from..))
     }
@@ -89,7 +89,7 @@ impl Ring {
 
 impl EventCache {
     /// Empties the cache for a state at `revision`.
-    pub(crate) fn reset(&self, revision: u64) {
+    pub(crate) fn reset(&self, revision: Revision) {
         *self.ring.write() = Ring { complete_after: revision, revision, ..Ring::default() };
     }
 
@@ -109,7 +109,7 @@ impl EventCache {
     }
 
     /// Adds the events of a published run that ends at `revision`. `None` means that they were not collected.
-    pub(crate) fn publish(&self, events: Option<RunEvents>, revision: u64) {
+    pub(crate) fn publish(&self, events: Option<RunEvents>, revision: Revision) {
         let Some(RunEvents { mut changes, .. }) = events else { return self.reset(revision) };
         changes.chunk_by_mut(|a, b| a.revision == b.revision).for_each(events::sort_applied);
         self.idle_runs.fetch_add(1, Ordering::Relaxed);
@@ -129,12 +129,12 @@ impl EventCache {
     }
 
     /// Returns whether the cache has all events after a revision.
-    pub(crate) fn reaches(&self, after: u64) -> bool {
+    pub(crate) fn reaches(&self, after: Revision) -> bool {
         after >= self.ring.read().complete_after
     }
 
     /// Visits all events after a revision. Returns `false`, without visiting any, if some have been evicted.
-    pub(crate) fn visit_after(&self, after: u64, visit: impl FnMut(&Change)) -> bool {
+    pub(crate) fn visit_after(&self, after: Revision, visit: impl FnMut(&Change)) -> bool {
         self.idle_runs.store(0, Ordering::Relaxed);
         let ring = self.ring.read();
         ring.after(after).map(|changes| changes.for_each(visit)).is_some()
@@ -148,7 +148,7 @@ impl EventCache {
         request: &WatchRequest,
         bytes_max: usize,
         mut skips_max: usize,
-    ) -> Option<(Vec<Change>, u64)> {
+    ) -> Option<(Vec<Change>, Revision)> {
         self.idle_runs.store(0, Ordering::Relaxed);
         let ring = self.ring.read();
         let (mut found, mut size) = (Vec::<Change>::new(), 0);
@@ -164,7 +164,7 @@ impl EventCache {
             }
             if size > bytes_max && found.first().is_some_and(|first| first.revision < *revision) {
                 found.truncate(found.partition_point(|it| it.revision < *revision));
-                return Some((found, revision - 1));
+                return Some((found, *revision - 1));
             }
         }
         Some((found, ring.revision.max(request.after)))
@@ -178,7 +178,7 @@ mod tests {
 
     use super::*;
 
-    fn change(revision: u64, key: &str) -> Change {
+    fn change(revision: Revision, key: &str) -> Change {
         let key = Bytes::copy_from_slice(key.as_bytes());
         Change { revision, key, now: None, previous: None }
     }
@@ -192,24 +192,31 @@ mod tests {
     }
 
     fn watch(after: u64, ranges: &[KeyRange]) -> WatchRequest {
-        WatchRequest { ranges: ranges.to_vec(), after, previous: true, wait_ms: 0 }
+        WatchRequest { ranges: ranges.to_vec(), after: Revision(after), previous: true, wait_ms: 0 }
     }
 
     #[test]
     fn run_of_tiny_events_is_not_collected_beyond_the_capacity() {
-        let capacity = 10 * event_bytes(&change(2, "k"));
+        let capacity = 10 * event_bytes(&change(Revision(2), "k"));
         let mut run = RunEvents { changes: Vec::new(), bytes: 0, capacity };
-        assert_eq!((0..100).take_while(|_| run.push(change(2, "k"))).count(), 10);
+        assert_eq!((0..100).take_while(|_| run.push(change(Revision(2), "k"))).count(), 10);
     }
 
     #[test]
     fn cache_filters_by_range_and_revision() {
         let cache = EventCache::default();
-        cache.reset(4);
+        cache.reset(Revision(4));
         assert!(cache.begin_run().is_none(), "disabled before the first read");
-        cache.publish(events(vec![change(5, "a"), change(6, "b"), change(6, "c")]), 6);
+        cache.publish(
+            events(vec![
+                change(Revision(5), "a"),
+                change(Revision(6), "b"),
+                change(Revision(6), "c"),
+            ]),
+            Revision(6),
+        );
         let all = [range("", None)];
-        let keys = |found: Option<(Vec<Change>, u64)>| {
+        let keys = |found: Option<(Vec<Change>, Revision)>| {
             found.map(|(changes, upto)| {
                 let keys: String = changes
                     .iter()
@@ -223,39 +230,53 @@ mod tests {
             None,
             "something may be missing"
         );
-        assert_eq!(keys(cache.after(&watch(4, &all), 1 << 20, 1)), Some(("abc".to_owned(), 6)));
+        assert_eq!(
+            keys(cache.after(&watch(4, &all), 1 << 20, 1)),
+            Some(("abc".to_owned(), Revision(6)))
+        );
         assert_eq!(
             keys(cache.after(&watch(5, &[range("b", Some("c"))]), 1 << 20, 1)),
-            Some(("b".to_owned(), 6))
+            Some(("b".to_owned(), Revision(6)))
         );
         assert_eq!(
             keys(cache.after(&watch(6, &all), 1 << 20, 1)),
-            Some((String::new(), 6)),
+            Some((String::new(), Revision(6))),
             "nothing new"
         );
         assert_eq!(
             keys(cache.after(&watch(9, &all), 1 << 20, 1)),
-            Some((String::new(), 9)),
+            Some((String::new(), Revision(9))),
             "ahead of this node"
         );
-        cache.publish(events(vec![change(7, "d"), change(7, "e"), change(8, "f")]), 8);
+        cache.publish(
+            events(vec![
+                change(Revision(7), "d"),
+                change(Revision(7), "e"),
+                change(Revision(8), "f"),
+            ]),
+            Revision(8),
+        );
         let first = keys(cache.after(&watch(6, &all), 1, 1));
-        assert_eq!(first, Some(("de".to_owned(), 7)), "a revision is never split");
-        let two_events = 2 * event_bytes(&change(6, "b"));
+        assert_eq!(first, Some(("de".to_owned(), Revision(7))), "a revision is never split");
+        let two_events = 2 * event_bytes(&change(Revision(6), "b"));
         let first = keys(cache.after(&watch(4, &all), two_events, 1));
-        assert_eq!(first, Some(("a".to_owned(), 5)), "the next revision would exceed the page");
+        assert_eq!(
+            first,
+            Some(("a".to_owned(), Revision(5))),
+            "the next revision would exceed the page"
+        );
     }
 
     #[test]
     fn cache_is_bounded_and_reports_eviction() {
         let cache = EventCache { capacity: 1 << 20, ..EventCache::default() };
-        let most = (cache.capacity / event_bytes(&change(1, "k"))) as u64;
+        let most = (cache.capacity / event_bytes(&change(Revision(1), "k"))) as u64;
         for revision in 1..=most + 10 {
-            cache.publish(events(vec![change(revision, "k")]), revision);
+            cache.publish(events(vec![change(Revision(revision), "k")]), Revision(revision));
         }
         let all = [range("", None)];
         assert!(cache.after(&watch(9, &all), usize::MAX, 1).is_none(), "too long ago");
         let (left, upto) = cache.after(&watch(20, &all), usize::MAX, 1).unwrap();
-        assert_eq!((left.len() as u64, upto), (most - 10, most + 10));
+        assert_eq!((left.len() as u64, upto), (most - 10, Revision(most + 10)));
     }
 }

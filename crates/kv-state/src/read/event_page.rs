@@ -1,7 +1,7 @@
 //! [`Page`]: as many whole revisions of events from history as fit in a response.
 
 use bytes::Bytes;
-use kv_types::{Change, Fault, WatchRequest};
+use kv_types::{Change, Fault, Revision, WatchRequest};
 
 use crate::{
     model::row::Row,
@@ -20,13 +20,13 @@ pub(super) struct Stored {
 }
 
 impl Stored {
-    pub(super) fn new(revision: u64, key: Bytes, row: Option<Row>) -> Self {
+    pub(super) fn new(revision: Revision, key: Bytes, row: Option<Row>) -> Self {
         let ordinal = row.as_ref().map(|row| row.header.ordinal);
         let now = row.map(|row| row.key_value(key.clone()));
         Self { change: Change { revision, key, now, previous: None }, ordinal }
     }
 
-    const fn position(&self) -> (u64, Option<u64>, &Bytes) {
+    const fn position(&self) -> (Revision, Option<u64>, &Bytes) {
         (self.change.revision, self.ordinal, &self.change.key)
     }
 
@@ -79,7 +79,7 @@ pub(super) struct Page<'a> {
     data: usize,
     /// Whether the page consists of the revision `upto`, which needs a reservation.
     is_large: bool,
-    upto: u64,
+    upto: Revision,
 }
 
 impl<'a> Page<'a> {
@@ -88,7 +88,7 @@ impl<'a> Page<'a> {
         reader: &'a StateReader,
         base: &'a HistoryPin,
         request: &'a WatchRequest,
-        upto: u64,
+        upto: Revision,
     ) -> Self {
         Self { reader, base, request, events: Vec::new(), bytes: 0, data: 0, is_large: false, upto }
     }
@@ -121,7 +121,7 @@ impl<'a> Page<'a> {
     }
 
     /// Returns the changes, and the revision up to which they are complete.
-    pub(super) fn finish(self, allowance: Allowance<'_>) -> Result<(Vec<Change>, u64), Fault> {
+    pub(super) fn finish(self, allowance: Allowance<'_>) -> Result<(Vec<Change>, Revision), Fault> {
         let changes = match self.is_large {
             true => self.reader.large_revision(self.base, self.request, self.upto, allowance)?,
             false => Stored::into_changes(self.events),

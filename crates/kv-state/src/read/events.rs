@@ -13,7 +13,9 @@
 use std::{ops::Bound, time::Instant};
 
 use bytes::Bytes;
-use kv_types::{Change, Fault, KeyRange, KeyValue, Outcome, Response, Threshold, WatchRequest};
+use kv_types::{
+    Change, Fault, KeyRange, KeyValue, Outcome, Response, Revision, Threshold, WatchRequest,
+};
 use lsm_store::{Error, SequenceNumber, View, is_in_memory};
 
 use crate::{
@@ -21,7 +23,6 @@ use crate::{
     model::{
         partitions::DATA,
         row::{Row, RowHeader},
-        state::FIRST_REVISION,
     },
     read::{
         event_page::{Page, Stored},
@@ -53,21 +54,21 @@ pub(super) const PAGE_BYTES_MAX: usize = 3 << 20;
 #[derive(Clone, Debug)]
 pub struct HistoryPin {
     view: View,
-    revision: u64,
+    revision: Revision,
 }
 
 impl HistoryPin {
     /// Returns the revision after which the events are kept.
     #[must_use]
-    pub const fn revision(&self) -> u64 {
+    pub const fn revision(&self) -> Revision {
         self.revision
     }
 
     /// Returns the state at a revision, if the pin retains it.
-    pub(crate) fn view_at(&self, revision: u64) -> Option<View> {
+    pub(crate) fn view_at(&self, revision: Revision) -> Option<View> {
         match revision == self.revision {
             true => Some(self.view.clone()),
-            false => self.view.advance(DATA, SequenceNumber(revision)).ok(),
+            false => self.view.advance(DATA, SequenceNumber(revision.0)).ok(),
         }
     }
 }
@@ -125,17 +126,17 @@ impl StateReader {
     /// As [`changes_until`](Self::changes_until).
     pub fn visit_stored_changes(
         &self,
-        after: u64,
+        after: Revision,
         pin: Option<&HistoryPin>,
-        mut visit: impl FnMut(&[(Bytes, u64)]),
-    ) -> Result<u64, Fault> {
+        mut visit: impl FnMut(&[(Bytes, Revision)]),
+    ) -> Result<Revision, Fault> {
         let ((newest, current), failed) = (self.newest(), |error: Error| self.storage(&error));
         let view = self.advance(&self.base_of(after, pin, (&newest, current))?, current)?;
         let versions =
-            view.changes(DATA, SequenceNumber(after + 1), Bound::Unbounded, Bound::Unbounded);
+            view.changes(DATA, SequenceNumber((after + 1).0), Bound::Unbounded, Bound::Unbounded);
         let (mut versions, mut changes) = (versions.map_err(failed)?.sizes(), Vec::new());
         while let Some(version) = versions.next().map_err(failed)? {
-            changes.push((Bytes::copy_from_slice(version.key), version.sequence.0));
+            changes.push((Bytes::copy_from_slice(version.key), Revision(version.sequence.0)));
             if changes.len() == VISITED_AT_ONCE.get() {
                 visit(&changes);
                 changes.clear();
@@ -148,23 +149,23 @@ impl StateReader {
 
 impl StateReader {
     /// Returns the changes and the revision up to which they are complete, if that is quick and needs no I/O.
-    pub fn changes_in_memory(&self, request: &WatchRequest) -> Option<(Vec<Change>, u64)> {
+    pub fn changes_in_memory(&self, request: &WatchRequest) -> Option<(Vec<Change>, Revision)> {
         self.recent_changes(request).or_else(|| self.unflushed_changes(request))
     }
 
     /// Reads a few changes of a single key from the memtables. It leaves any error for the blocking read to report.
-    fn unflushed_changes(&self, request: &WatchRequest) -> Option<(Vec<Change>, u64)> {
+    fn unflushed_changes(&self, request: &WatchRequest) -> Option<(Vec<Change>, Revision)> {
         let [range] = &request.ranges[..] else { return None };
         let (key, after) = (range.single_key()?, request.after);
         // Before the pin checks the floor, or the watch could pass over a raise of the revision without ending as compacted.
         let current = Some(self.newest().1).filter(|it| *it >= after)?;
         // At the compaction revision, only the watch's own pin or the cache may still have the previous value.
-        let base = self.pin_history_after(after.max(FIRST_REVISION))?;
+        let base = self.pin_history_after(after.max(Revision::FIRST))?;
         let (view, (lower, upper)) = (self.advance(&base, current).ok()?, bounds(range));
-        let versions = view.changes(DATA, SequenceNumber(after + 1), lower, upper);
+        let versions = view.changes(DATA, SequenceNumber((after + 1).0), lower, upper);
         let mut versions = versions.ok().filter(is_in_memory)?;
         let mut room = INLINE_BYTES_MAX.get();
-        let mut decode = |row: Option<Bytes>, revision: u64| -> Option<Option<KeyValue>> {
+        let mut decode = |row: Option<Bytes>, revision: Revision| -> Option<Option<KeyValue>> {
             room = room.checked_sub(EVENT_BYTES + key.len())?;
             let Some(row) = row else { return Some(None) };
             let (header, layout) = RowHeader::decode(&row).ok()?;
@@ -174,14 +175,14 @@ impl StateReader {
         };
         let mut changes = Vec::new();
         while versions.next().ok()? {
-            let revision = versions.sequence().0;
+            let revision = Revision(versions.sequence().0);
             let now = decode(versions.value_bytes(), revision)?;
             changes.push(Change { revision, key: key.clone(), now, previous: None });
         }
         changes.reverse();
         if request.previous && !changes.is_empty() {
             let mut previous = match base.view.get_in_memory(DATA, key)?.ok()? {
-                Some(found) => decode(Some(found.value), found.sequence.0)?,
+                Some(found) => decode(Some(found.value), Revision(found.sequence.0))?,
                 None => None,
             };
             for change in &mut changes {
@@ -196,7 +197,7 @@ impl StateReader {
 impl StateReader {
     /// Returns the changes and the revision up to which they are complete, if the cache has them all, and finds them
     /// quickly.
-    pub fn recent_changes(&self, request: &WatchRequest) -> Option<(Vec<Change>, u64)> {
+    pub fn recent_changes(&self, request: &WatchRequest) -> Option<(Vec<Change>, Revision)> {
         self.cached_changes(request, CACHE_SKIPS_MAX.get())
     }
 
@@ -206,7 +207,7 @@ impl StateReader {
         request: &WatchRequest,
         pin: Option<&HistoryPin>,
         allowance: Allowance<'_>,
-    ) -> Result<(Vec<Change>, u64), Fault> {
+    ) -> Result<(Vec<Change>, Revision), Fault> {
         let cached = || self.cached_changes(request, usize::MAX);
         let stored = || self.stored_changes(request, pin, allowance);
         // The cache outlives a compaction, also one that overtakes this read.
@@ -241,7 +242,7 @@ impl StateReader {
         &self,
         request: &WatchRequest,
         skips_max: usize,
-    ) -> Option<(Vec<Change>, u64)> {
+    ) -> Option<(Vec<Change>, Revision)> {
         self.event_cache.after(request, self.event_page_bytes(), skips_max)
     }
 
@@ -252,7 +253,7 @@ impl StateReader {
 
     /// Visits the changes to all keys after a revision, and returns whether the cache has them all. `visit` delays the
     /// applier, so it must be quick.
-    pub fn visit_recent_changes(&self, after: u64, visit: impl FnMut(&Change)) -> bool {
+    pub fn visit_recent_changes(&self, after: Revision, visit: impl FnMut(&Change)) -> bool {
         self.event_cache.visit_after(after, visit)
     }
 
@@ -263,7 +264,7 @@ impl StateReader {
     }
 
     /// Pins the history after an earlier revision, unless it is compacted.
-    pub fn pin_history_after(&self, revision: u64) -> Option<HistoryPin> {
+    pub fn pin_history_after(&self, revision: Revision) -> Option<HistoryPin> {
         Some(HistoryPin { view: self.view_of(revision).ok()?, revision })
     }
 
@@ -273,7 +274,7 @@ impl StateReader {
         request: &WatchRequest,
         pin: Option<&HistoryPin>,
         allowance: Allowance<'_>,
-    ) -> Result<(Vec<Change>, u64), Fault> {
+    ) -> Result<(Vec<Change>, Revision), Fault> {
         let after = request.after;
         let (newest, current) = self.newest();
         if after >= current {
@@ -298,23 +299,23 @@ impl StateReader {
         &self,
         base: &HistoryPin,
         request: &WatchRequest,
-        current: u64,
+        current: Revision,
         allowance: Allowance<'_>,
-    ) -> Result<(Vec<Change>, u64), Fault> {
+    ) -> Result<(Vec<Change>, Revision), Fault> {
         let after = request.after;
         let per_read = REVISIONS_PER_READ.get() as u64;
-        let is_long = current - after > per_read && !self.is_narrow(request);
+        let is_long = current.since(after) > per_read && !self.is_narrow(request);
         let mut upto = if is_long { after + per_read } else { current };
         let mut events = loop {
-            let (view, is_one_revision) = (self.advance(base, upto)?, upto - after == 1);
+            let (view, is_one_revision) = (self.advance(base, upto)?, upto == after + 1);
             match self.scan(&view, request, is_one_revision, allowance.deadline)? {
                 Some(events) => break events,
                 None if is_one_revision => {
                     return Ok((self.large_revision(base, request, upto, allowance)?, upto));
                 }
-                None if has_single_keys(request) => upto = after + (upto - after) / 2,
+                None if has_single_keys(request) => upto = after + (upto.since(after)) / 2,
                 // A range with few keys may still have had many.
-                None => upto = after + per_read.min((upto - after) / 2),
+                None => upto = after + per_read.min((upto.since(after)) / 2),
             }
         };
         Stored::sort(&mut events);
@@ -330,9 +331,9 @@ impl StateReader {
     /// Returns the state from which the events after a revision are read.
     fn base_of(
         &self,
-        after: u64,
+        after: Revision,
         pin: Option<&HistoryPin>,
-        (newest, current): (&View, u64),
+        (newest, current): (&View, Revision),
     ) -> Result<HistoryPin, Fault> {
         // A pin on an engine that a snapshot has replaced does not reach the current revision.
         let is_usable = |pin: &&HistoryPin| {
@@ -342,7 +343,7 @@ impl StateReader {
             Some(pin) => pin.clone(),
             None => {
                 // After a restart, the engine's floor is ahead of the state's until the compaction is applied again.
-                let oldest = self.floor(newest)?.max(self.engine().floor(DATA).0);
+                let oldest = self.floor(newest)?.max(Revision(self.engine().floor(DATA).0));
                 if after + 1 < oldest {
                     return Err(Fault::Compacted { requested: after, oldest });
                 }
@@ -353,11 +354,11 @@ impl StateReader {
     }
 
     /// Returns the state at a revision that is not below the pinned one.
-    pub(super) fn advance(&self, pin: &HistoryPin, revision: u64) -> Result<View, Fault> {
+    pub(super) fn advance(&self, pin: &HistoryPin, revision: Revision) -> Result<View, Fault> {
         if revision <= pin.revision {
             return Ok(pin.view.clone());
         }
-        pin.view.advance(DATA, SequenceNumber(revision)).map_err(|error| self.storage(&error))
+        pin.view.advance(DATA, SequenceNumber(revision.0)).map_err(|error| self.storage(&error))
     }
 
     /// Returns the requested events up to the revision of `view`, or `None` if they exceed a page and can be split, or need
@@ -378,11 +379,11 @@ impl StateReader {
             }
             let (lower, upper) = bounds(range);
             let mut versions =
-                view.changes(DATA, SequenceNumber(from), lower, upper).map_err(failed)?;
+                view.changes(DATA, SequenceNumber(from.0), lower, upper).map_err(failed)?;
             let mut is_valid = versions.seek_to_first().map_err(failed)?;
             while is_valid {
                 let key = Bytes::copy_from_slice(versions.key());
-                let revision = versions.sequence().0;
+                let revision = Revision(versions.sequence().0);
                 let row = versions.value_bytes().map(|row| Row::decode(&row, revision));
                 let row = row.transpose().map_err(|error| self.storage(&error))?;
                 let event = Stored::new(revision, key, row);
@@ -401,9 +402,9 @@ impl StateReader {
         Ok(Some(stored))
     }
 
-    pub(super) fn history_error(&self, from: u64, error: &Error) -> Fault {
+    pub(super) fn history_error(&self, from: Revision, error: &Error) -> Fault {
         if let Error::Compacted { floor, .. } = error {
-            return Fault::Compacted { requested: from, oldest: *floor };
+            return Fault::Compacted { requested: from, oldest: Revision(*floor) };
         }
         self.storage(error)
     }

@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use kv_types::{Fault, KeyRange, KeyValue};
+use kv_types::{Fault, KeyRange, KeyValue, LeaseId, Revision};
 use lsm_store::View;
 
 use crate::{
@@ -21,18 +21,18 @@ pub struct Export {
     reader: StateReader,
     view: View,
     /// The revision of the export.
-    pub revision: u64,
+    pub revision: Revision,
     /// The keys, sorted by revision and ordinal.
     pub items: Vec<Exported>,
     /// The id and the TTL in milliseconds of each lease, sorted by id.
-    pub leases: Vec<(u64, u64)>,
+    pub leases: Vec<(LeaseId, u64)>,
 }
 
 /// A key in an [`Export`].
 #[derive(Debug)]
 pub struct Exported {
     /// The revision that last modified the key.
-    pub revision: u64,
+    pub revision: Revision,
     /// The index of the put within its revision.
     pub ordinal: u64,
     key: Bytes,
@@ -63,7 +63,7 @@ impl StateReader {
         Ok(Export { reader: self.clone(), view, revision, items, leases })
     }
 
-    pub(super) fn leases_in(&self, view: &View) -> Result<Vec<(u64, u64)>, Fault> {
+    pub(super) fn leases_in(&self, view: &View) -> Result<Vec<(LeaseId, u64)>, Fault> {
         let failed = |error: lsm_store::Error| self.storage(&error);
         let (first, end) = ([LEASE_PREFIX], [LEASE_PREFIX + 1]);
         let mut iter =

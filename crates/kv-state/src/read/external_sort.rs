@@ -9,7 +9,7 @@
 
 use std::{cmp::Reverse, collections::BinaryHeap, io, ops::Range, path::Path, sync::Arc};
 
-use kv_types::Threshold;
+use kv_types::{Revision, Threshold};
 use lsm_store::vfs::{Vfs, VfsFile};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
@@ -34,9 +34,9 @@ const FILE_NAME: &str = "sort.tmp";
 /// The sort key of a record.
 pub(super) type Position = [u8; POSITION_BYTES];
 
-pub(super) fn position(revision: u64, ordinal: u64, index: u64) -> Position {
+pub(super) fn position(revision: Revision, ordinal: u64, index: u64) -> Position {
     let mut position = [0; POSITION_BYTES];
-    position.copy_from_slice([revision, ordinal, index].map(u64::to_be_bytes).as_flattened());
+    position.copy_from_slice([revision.0, ordinal, index].map(u64::to_be_bytes).as_flattened());
     position
 }
 
@@ -59,8 +59,8 @@ fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
 }
 
 impl<'a> Record<'a> {
-    pub(super) fn revision(self) -> u64 {
-        u64::from_be_bytes(field(&self.position, 0))
+    pub(super) fn revision(self) -> Revision {
+        Revision(u64::from_be_bytes(field(&self.position, 0)))
     }
 
     pub(super) fn ordinal(self) -> u64 {
@@ -116,7 +116,7 @@ impl Batch {
     }
 
     /// Returns the records of a sorted batch from a revision on.
-    pub(super) fn records(&self, from: u64) -> impl Iterator<Item = Record<'_>> {
+    pub(super) fn records(&self, from: Revision) -> impl Iterator<Item = Record<'_>> {
         let first = self.index.partition_point(|(it, _)| *it < position(from, 0, 0));
         self.index[first..].iter().map(|(_, at)| Record::decode(&self.bytes[*at..]))
     }
@@ -126,7 +126,7 @@ impl Batch {
         self.sort();
         let (half, mut lower) = (self.index.len().div_ceil(2), Self::default());
         let dropped = self.index.get(half).map(|(position, _)| *position);
-        self.records(0).take(half).for_each(|record| lower.push(record));
+        self.records(Revision::ZERO).take(half).for_each(|record| lower.push(record));
         *self = lower;
         dropped
     }
@@ -160,7 +160,7 @@ pub(super) struct Spill {
 struct Run {
     bytes: Range<u64>,
     /// The last revision and the end of each block.
-    blocks: Vec<(u64, u64)>,
+    blocks: Vec<(Revision, u64)>,
 }
 
 impl<'a> Sorter<'a> {
@@ -203,7 +203,7 @@ impl<'a> Sorter<'a> {
         };
         batch.sort();
         let (mut run, mut block) = (Run { bytes: start..start, blocks: Vec::new() }, Vec::new());
-        for (count, record) in (1..).zip(batch.records(0)) {
+        for (count, record) in (1..).zip(batch.records(Revision::ZERO)) {
             let at = block.len();
             record.encode(&mut block);
             block.extend(checksum(&block[at..]));
@@ -237,7 +237,7 @@ impl Sorted {
     /// Visits the records from a revision on, in order, until `visit` returns `false`.
     pub(super) fn visit(
         &self,
-        from: u64,
+        from: Revision,
         mut visit: impl FnMut(Record<'_>) -> io::Result<bool>,
     ) -> io::Result<()> {
         match self {
@@ -253,7 +253,7 @@ impl Sorted {
 impl Spill {
     fn merge(
         &self,
-        from: u64,
+        from: Revision,
         visit: &mut dyn FnMut(Record<'_>) -> io::Result<bool>,
     ) -> io::Result<()> {
         // The read buffers share a quarter of the sort's memory, unless that leaves less than an eighth of a block to each.
@@ -337,18 +337,18 @@ mod tests {
         for index in 0..count {
             let revision = index * 7919 % count;
             let payload = &revision.to_le_bytes().repeat(usize::try_from(revision % 13).unwrap());
-            let position = position(revision, 0, index);
+            let position = position(Revision(revision), 0, index);
             sorter.push(Record { position, size: 1, is_whole: true, payload }).unwrap();
         }
         assert!(home.vfs.list(&home.dir).unwrap().is_empty());
         sorter.finish().unwrap()
     }
 
-    fn revisions(sorted: &Sorted, from: u64) -> io::Result<Vec<u64>> {
+    fn revisions(sorted: &Sorted, from: Revision) -> io::Result<Vec<u64>> {
         let mut found = Vec::new();
         let visited = sorted.visit(from, |record| {
-            assert!(record.payload.chunks(8).all(|it| it == record.revision().to_le_bytes()));
-            found.push(record.revision());
+            assert!(record.payload.chunks(8).all(|it| it == record.revision().0.to_le_bytes()));
+            found.push(record.revision().0);
             Ok(true)
         });
         visited.map(|()| found)
@@ -359,7 +359,10 @@ mod tests {
         for count in (0..100).chain([1_000]) {
             let sorted = sorted(count);
             for from in (0..=count).step_by(7) {
-                assert_eq!(revisions(&sorted, from).unwrap(), Vec::from_iter(from..count));
+                assert_eq!(
+                    revisions(&sorted, Revision(from)).unwrap(),
+                    Vec::from_iter(from..count)
+                );
             }
         }
     }
@@ -372,7 +375,7 @@ mod tests {
             let mut byte = [0];
             file.read_exact_at(&mut byte, at).unwrap();
             file.write_all_at(&[byte[0] ^ 1 << (at % 8)], at).unwrap();
-            assert!(revisions(&sorted, 0).is_err(), "byte {at}");
+            assert!(revisions(&sorted, Revision::ZERO).is_err(), "byte {at}");
             file.write_all_at(&byte, at).unwrap();
         }
     }

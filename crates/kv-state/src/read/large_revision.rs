@@ -6,9 +6,10 @@
 use std::{collections::VecDeque, time::Instant};
 
 use bytes::Bytes;
-use kv_types::{Change, Fault, KeyValue, Overload, Threshold, WatchRequest};
+use kv_types::{Change, Fault, KeyValue, Overload, Revision, Threshold, WatchRequest};
 use lsm_store::{Error, SequenceNumber, View};
 use parking_lot::Mutex;
+use raft_core::NodeId;
 
 use crate::{
     keys::bounds,
@@ -46,7 +47,7 @@ pub(super) struct Allowance<'a> {
 }
 
 /// A revision, the hash of the ranges that are watched, and whether previous values are wanted.
-type Key = (u64, u64, bool);
+type Key = (Revision, u64, bool);
 
 /// The memory that recent large revisions need at least. Watches that have to wait for it find that out without a scan, so that
 /// they do not delay the watch whose turn it is.
@@ -54,12 +55,12 @@ type Key = (u64, u64, bool);
 pub(super) struct KnownSizes(Mutex<VecDeque<(Key, usize)>>);
 
 impl KnownSizes {
-    pub(super) fn get(&self, request: &WatchRequest, revision: u64) -> Option<usize> {
+    pub(super) fn get(&self, request: &WatchRequest, revision: Revision) -> Option<usize> {
         let key = (revision, hash_of(&request.ranges), request.previous);
         self.0.lock().iter().find(|it| it.0 == key).map(|it| it.1)
     }
 
-    fn set(&self, request: &WatchRequest, revision: u64, bytes: usize) {
+    fn set(&self, request: &WatchRequest, revision: Revision, bytes: usize) {
         let key = (revision, hash_of(&request.ranges), request.previous);
         let mut sizes = self.0.lock();
         sizes.retain(|it| it.0 != key);
@@ -93,7 +94,7 @@ impl Size {
         self.memory += event_bytes(change) - EVENT_BYTES - change.key.len();
     }
 
-    fn check(&self, node: u64, memory_max: usize) -> Result<(), Fault> {
+    fn check(&self, node: NodeId, memory_max: usize) -> Result<(), Fault> {
         let (data, memory_max) = (self.data.max(self.previous), memory_max.max(MEMORY_BYTES_MIN));
         let (size, limit, setting) = if data > DATA_BYTES_MAX {
             (data, DATA_BYTES_MAX, "fixed")
@@ -118,7 +119,7 @@ impl StateReader {
         &self,
         base: &HistoryPin,
         request: &WatchRequest,
-        revision: u64,
+        revision: Revision,
         allowance: Allowance<'_>,
     ) -> Result<Vec<Change>, Fault> {
         let Allowance { account, memory_max, deadline } = allowance;
@@ -143,7 +144,7 @@ impl StateReader {
         let failed = |error: Error| self.history_error(revision, &error);
         for (lower, upper) in request.ranges.iter().filter(|it| !it.is_empty()).map(bounds) {
             let mut versions =
-                view.changes(DATA, SequenceNumber(revision), lower, upper).map_err(failed)?;
+                view.changes(DATA, SequenceNumber(revision.0), lower, upper).map_err(failed)?;
             let mut is_valid = versions.seek_to_first().map_err(failed)?;
             while is_valid {
                 let row = versions.value_bytes().map(|row| Row::decode(&row, revision));
@@ -175,13 +176,13 @@ impl StateReader {
         &self,
         view: &View,
         request: &WatchRequest,
-        revision: u64,
+        revision: Revision,
         allowance: Allowance<'_>,
     ) -> Result<Size, Fault> {
         let (mut size, failed) =
             (Size::default(), |error: Error| self.history_error(revision, &error));
         for (lower, upper) in request.ranges.iter().filter(|it| !it.is_empty()).map(bounds) {
-            let versions = view.changes(DATA, SequenceNumber(revision), lower, upper);
+            let versions = view.changes(DATA, SequenceNumber(revision.0), lower, upper);
             let mut versions = versions.map_err(failed)?.sizes();
             while let Some(version) = versions.next().map_err(failed)? {
                 size.add_key(version.key);
@@ -201,7 +202,12 @@ mod tests {
     fn limit_counts_the_fixed_cost_of_an_event() {
         let mut size = Size::default();
         (0..500_000).for_each(|_| size.add_key(b"tiny/key"));
-        assert!(size.check(1, 160 << 20).is_ok(), "a default node sends the largest delete");
-        assert!(size.check(1, 40 << 20).is_err_and(|error| error.is_too_large()));
+        assert!(
+            size.check(NodeId::new(1).unwrap(), 160 << 20).is_ok(),
+            "a default node sends the largest delete"
+        );
+        assert!(
+            size.check(NodeId::new(1).unwrap(), 40 << 20).is_err_and(|error| error.is_too_large())
+        );
     }
 }

@@ -3,7 +3,7 @@
 use std::{iter, ops::Bound, time::Instant};
 
 use bytes::Bytes;
-use kv_types::{Fault, Listed, Overload};
+use kv_types::{Fault, LeaseId, Listed, Overload, Revision};
 use lsm_store::View;
 
 use crate::{
@@ -21,9 +21,9 @@ use crate::{
 pub struct LeaseView {
     reader: StateReader,
     view: View,
-    lease: u64,
+    lease: LeaseId,
     /// The store's revision.
-    pub revision: u64,
+    pub revision: Revision,
 }
 
 impl Release {
@@ -34,7 +34,7 @@ impl Release {
         match self {
             Self::Key(key, when) => {
                 let view = reader.newest().0;
-                matches!(compare::row(&view, &key), Ok(Some(row)) if row.header.lease != 0)
+                matches!(compare::row(&view, &key), Ok(Some(row)) if row.header.lease != LeaseId::NONE)
                     && compare::succeeds(&when, &view).unwrap_or(false)
             }
             Self::Lease(lease) => LeaseView::new(reader, lease).exists().unwrap_or(false),
@@ -46,7 +46,7 @@ impl Release {
 impl LeaseView {
     /// Opens a lease in the current state.
     #[must_use]
-    pub fn new(reader: &StateReader, lease: u64) -> Self {
+    pub fn new(reader: &StateReader, lease: LeaseId) -> Self {
         let (view, revision) = reader.newest();
         Self { reader: reader.clone(), view, lease, revision }
     }
@@ -119,7 +119,7 @@ impl StateReader {
     ///
     /// # Errors
     /// `Storage`.
-    pub fn lease_ids(&self) -> Result<(u64, Vec<u64>), Fault> {
+    pub fn lease_ids(&self) -> Result<(Revision, Vec<LeaseId>), Fault> {
         let (view, revision) = self.newest();
         let failed = |error: lsm_store::Error| self.storage(&error);
         let (first, end) = ([LEASE_PREFIX], [LEASE_PREFIX + 1]);
@@ -127,7 +127,7 @@ impl StateReader {
             view.iter(META, Bound::Included(&first), Bound::Excluded(&end)).map_err(failed)?;
         let (mut ids, mut is_valid) = (Vec::new(), iter.seek_to_first().map_err(failed)?);
         while is_valid {
-            ids.extend(iter.key().last_chunk().copied().map(u64::from_be_bytes));
+            ids.extend(iter.key().last_chunk().copied().map(u64::from_be_bytes).map(LeaseId));
             is_valid = iter.next().map_err(failed)?;
         }
         Ok((revision, ids))

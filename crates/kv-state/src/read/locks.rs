@@ -3,7 +3,7 @@
 use std::{ops::Bound, time::Instant};
 
 use bytes::Bytes;
-use kv_types::{Fault, KeyRange, KeyValue, lock_queue, other_lock_queue};
+use kv_types::{Fault, KeyRange, KeyValue, LeaseId, lock_queue, other_lock_queue};
 use lsm_store::Error;
 
 use crate::{
@@ -61,14 +61,14 @@ impl StateReader {
     pub fn lock_keys(&self, deadline: Instant) -> Result<Vec<KeyValue>, Fault> {
         let (view, _revision) = self.newest();
         let failed = |error: Error| self.storage(&error);
-        let (first, end) = (attachment(0, b""), [KEY_PREFIX + 1]);
+        let (first, end) = (attachment(LeaseId::NONE, b""), [KEY_PREFIX + 1]);
         let mut iter =
             view.iter(META, Bound::Included(&first), Bound::Excluded(&end)).map_err(failed)?;
         let (mut found, mut bytes, mut step) = (Vec::new(), 0, 0);
         let mut is_valid = iter.seek_to_first().map_err(failed)?;
         while is_valid {
             if let Some((lease, key)) = iter.key().get(1..).and_then(<[u8]>::split_first_chunk)
-                && lock_queue(key, u64::from_be_bytes(*lease)).is_some()
+                && lock_queue(key, LeaseId(u64::from_be_bytes(*lease))).is_some()
                 && let Some(row) = compare::row(&view, key).map_err(|it| self.storage(&it))?
             {
                 bytes += response_size::item_bytes(key, &row.value);

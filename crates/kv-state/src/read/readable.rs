@@ -9,7 +9,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use kv_types::{
     AccessChange, BackupChange, CompareKeys, Condition, Fault, Incarnation, IncarnationOrigin,
-    KeyRange, LEASE_HOLD, Projection, RESTORE_MARKER, RestoreMode, Update,
+    KeyRange, LEASE_HOLD, LeaseId, Projection, RESTORE_MARKER, RestoreMode, Update,
 };
 use lsm_store::{FillCache, View};
 
@@ -135,7 +135,7 @@ fn scan(view: &View, range: &KeyRange, with_values: bool) -> Result<(), ApplyErr
 pub(crate) fn read_lease_keys(
     view: &View,
     limits: &LimitTable,
-    lease: u64,
+    lease: LeaseId,
 ) -> Result<(), ApplyError> {
     let (first, end) = (attachment(lease, b""), attachments_end(lease));
     let mut attachments = view.iter(META, Bound::Included(&first), Bound::Excluded(&end))?;

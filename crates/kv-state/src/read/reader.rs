@@ -14,11 +14,12 @@ use std::{
 use arc_swap::ArcSwap;
 use bytes::{Bytes, BytesMut};
 use kv_types::{
-    Backups, Fault, GetRequest, KeyValue, Outcome, Projection, RangeRequest, Response, Threshold,
+    Backups, Fault, GetRequest, KeyValue, LeaseId, Outcome, Projection, RangeRequest, Response,
+    Revision, Threshold,
 };
 use lsm_store::{Error, IterOptions, LazyIter, SequenceNumber, View};
 use parking_lot::Mutex;
-use raft_core::LogIndex;
+use raft_core::{LogIndex, NodeId};
 
 use crate::{
     command::txn_view::RangeOp,
@@ -34,7 +35,7 @@ use crate::{
         live_store::LiveStore,
         partitions::DATA,
         row::{Row, RowHeader, headers_only},
-        state::{FIRST_REVISION, State},
+        state::State,
     },
     read::{
         backlog::Backlog, delete_prefetch::Listings, event_cache::EventCache, events::HistoryPin,
@@ -67,7 +68,7 @@ impl CopyArena {
 /// Reads the applied state. Cheap to clone; any number of threads may read at once, without waiting for the applier.
 #[derive(Clone, Debug)]
 pub struct StateReader {
-    pub(crate) node: u64,
+    pub(crate) node: NodeId,
     store: LiveStore,
     listings: Listings,
     pub(crate) event_cache: EventCache,
@@ -91,7 +92,7 @@ pub struct StateReader {
 /// A view and the revision it shows.
 struct At {
     view: View,
-    revision: u64,
+    revision: Revision,
 }
 
 impl StateReader {
@@ -117,8 +118,10 @@ impl StateReader {
         }
         let At { view, revision } = self.at(None).ok()?;
         let found = view.get_in_memory(DATA, &request.key)?.ok()?;
-        let row =
-            found.map(|found| Row::decode(&found.value, found.sequence.0)).transpose().ok()?;
+        let row = found
+            .map(|found| Row::decode(&found.value, Revision(found.sequence.0)))
+            .transpose()
+            .ok()?;
         let found = row.map(|row| row.key_value(request.key.clone()));
         Some(Ok(Response::Value { revision, found }))
     }
@@ -149,12 +152,12 @@ impl StateReader {
     ///
     /// # Errors
     /// `Storage`.
-    pub fn first_keys_of_lease(&self, lease: u64, limit: usize) -> Result<Vec<Bytes>, Fault> {
+    pub fn first_keys_of_lease(&self, lease: LeaseId, limit: usize) -> Result<Vec<Bytes>, Fault> {
         LeaseView::new(self, lease).keys()?.take(limit).collect()
     }
 
     pub(crate) fn new(
-        node: u64,
+        node: NodeId,
         store: LiveStore,
         event_cache: EventCache,
         access: LiveAccess,
@@ -191,12 +194,12 @@ impl StateReader {
         Self { reads_held: true, ..self.clone() }
     }
 
-    pub(crate) fn invalidate_pins_before(&self, revision: u64) {
-        self.pins_from.store(revision, Ordering::Release);
+    pub(crate) fn invalidate_pins_before(&self, revision: Revision) {
+        self.pins_from.store(revision.0, Ordering::Release);
     }
 
-    pub(crate) fn pins_from(&self) -> u64 {
-        self.pins_from.load(Ordering::Acquire)
+    pub(crate) fn pins_from(&self) -> Revision {
+        Revision(self.pins_from.load(Ordering::Acquire))
     }
 
     pub(crate) fn publish_backups(&self, backups: &BackupTable) {
@@ -266,7 +269,7 @@ impl StateReader {
     pub(crate) fn page(
         &self,
         view: &View,
-        revision: u64,
+        revision: Revision,
         request: RangeOp<'_>,
         deadline: Option<Instant>,
     ) -> Outcome<Response> {
@@ -305,7 +308,7 @@ impl StateReader {
                 let row = iter.load().map_err(|error| self.storage(&error))?;
                 layout.value(&row).map_err(|error| self.storage(&error))?
             };
-            let row = Row::new(header, iter.sequence().0, value);
+            let row = Row::new(header, Revision(iter.sequence().0), value);
             let key = copies.copy(iter.key());
             bytes += key.len() + row.value.len() + ITEM_OVERHEAD_BYTES;
             items.push(row.key_value(key));
@@ -326,19 +329,23 @@ impl StateReader {
     }
 
     /// Reads a key at an applied revision that the engine still has.
-    pub(crate) fn get_at(&self, key: &Bytes, revision: u64) -> Result<Option<KeyValue>, Fault> {
+    pub(crate) fn get_at(
+        &self,
+        key: &Bytes,
+        revision: Revision,
+    ) -> Result<Option<KeyValue>, Fault> {
         Ok(self.row_in(&self.past(revision)?, key)?.map(|row| row.key_value(key.clone())))
     }
 
     pub(crate) fn row_in(&self, view: &View, key: &[u8]) -> Result<Option<Row>, Fault> {
         let found = view.get(DATA, key).map_err(|error| self.storage(&error))?;
         found
-            .map(|found| Row::decode(&found.value, found.sequence.0))
+            .map(|found| Row::decode(&found.value, Revision(found.sequence.0)))
             .transpose()
             .map_err(|error| self.storage(&error))
     }
 
-    fn at(&self, requested: Option<u64>) -> Result<At, Fault> {
+    fn at(&self, requested: Option<Revision>) -> Result<At, Fault> {
         let (newest, current) = self.newest();
         let Some(requested) = requested else {
             return Ok(At { view: newest, revision: current });
@@ -354,37 +361,37 @@ impl StateReader {
     }
 
     /// Returns a view at a revision that clients may read.
-    pub(crate) fn view_of(&self, revision: u64) -> Result<View, Fault> {
+    pub(crate) fn view_of(&self, revision: Revision) -> Result<View, Fault> {
         self.at(Some(revision)).map(|at| at.view)
     }
 
     /// Returns the newest view and its revision.
-    pub(crate) fn newest(&self) -> (View, u64) {
+    pub(crate) fn newest(&self) -> (View, Revision) {
         let view = self.store.now().view();
-        let revision = view.sequence(DATA).0.max(FIRST_REVISION);
+        let revision = Revision(view.sequence(DATA).0).max(Revision::FIRST);
         (view, revision)
     }
 
     /// Returns a view at an applied revision. It ignores the compaction revision, which the engine learns slightly later.
-    pub(crate) fn past(&self, revision: u64) -> Result<View, Fault> {
+    pub(crate) fn past(&self, revision: Revision) -> Result<View, Fault> {
         if let Some(view) = self.pin.as_ref().and_then(|pin| pin.view_at(revision)) {
             return Ok(view);
         }
         let store = self.store.now();
         let newest = store.view();
-        if newest.sequence(DATA) <= SequenceNumber(revision) {
+        if newest.sequence(DATA) <= SequenceNumber(revision.0) {
             return Ok(newest);
         }
-        store.view_at(DATA, SequenceNumber(revision)).map_err(|error| {
+        store.view_at(DATA, SequenceNumber(revision.0)).map_err(|error| {
             if let Error::Compacted { floor, .. } = error {
-                return Fault::Compacted { requested: revision, oldest: floor };
+                return Fault::Compacted { requested: revision, oldest: Revision(floor) };
             }
             self.storage(&error)
         })
     }
 
     /// Returns the oldest readable revision.
-    pub(crate) fn floor(&self, view: &View) -> Result<u64, Fault> {
+    pub(crate) fn floor(&self, view: &View) -> Result<Revision, Fault> {
         let state = State::load(view.position(), view.sequence(DATA).0);
         let state = state.map_err(|error| self.storage(&error))?;
         Ok(if self.reads_held { state.kept() } else { state.floor() })

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use kv_types::{
     AdminResponse, Change, Fault, KeyValue, LeaseStatus, Listed, Outcome, Overload, Response,
 };
+use raft_core::NodeId;
 
 use crate::{
     limits::TRANSACTION_BYTES_MAX,
@@ -46,19 +47,19 @@ pub(crate) const fn extent_bytes(extent: Extent) -> usize {
     extent.bytes + extent.items * ITEM_OVERHEAD_BYTES
 }
 
-pub(crate) fn too_large(node: u64, size: u64) -> Fault {
+pub(crate) fn too_large(node: NodeId, size: u64) -> Fault {
     Fault::ResponseTooLarge { node, size, limit: TRANSACTION_BYTES_MAX as u64 }
 }
 
 /// Checks the size of a transaction's response while it is built.
-pub(crate) fn check(node: u64, bytes: usize, wrote: bool) -> Result<(), Fault> {
+pub(crate) fn check(node: NodeId, bytes: usize, wrote: bool) -> Result<(), Fault> {
     let limit = if wrote { WRITTEN_BYTES_MAX } else { TRANSACTION_BYTES_MAX };
     if bytes <= limit { Ok(()) } else { Err(too_large(node, bytes as u64)) }
 }
 
 /// Makes the responses to a batch fit one frame, by replacing the surplus with an error that the caller retries. A retried write
 /// gets its original response from its session.
-pub fn fit_frame(node: u64, responses: &mut [Outcome<Response>]) {
+pub fn fit_frame(node: NodeId, responses: &mut [Outcome<Response>]) {
     let mut total = 0;
     for slot in responses {
         let Ok(response) = slot else { continue };
@@ -79,7 +80,7 @@ pub fn fit_frame(node: u64, responses: &mut [Outcome<Response>]) {
 }
 
 /// Rejects watch events that no frame can hold. They are those of one revision, so a retry would fail in the same way.
-fn check_changes(node: u64, response: &Response, bytes: usize) -> Option<Fault> {
+fn check_changes(node: NodeId, response: &Response, bytes: usize) -> Option<Fault> {
     const LIMIT: usize = kv_types::CLIENT_FRAME_BYTES - (64 << 10);
     // Encoding at most doubles the estimate, so that ordinary responses need not be measured.
     if bytes <= LIMIT / 2 || !matches!(response, Response::Changes { .. }) {
@@ -127,15 +128,18 @@ pub fn memory_bytes(response: &Response) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use kv_types::Revision;
+
     use super::*;
 
     #[test]
     fn events_that_exceed_a_frame_only_when_encoded_are_rejected() {
         for (key_bytes, fits) in [(320, true), (332, false)] {
             let key = vec![b'k'; key_bytes].into();
-            let changes = vec![Change { revision: 2, key, now: None, previous: None }; 100_000];
-            let mut responses = [Ok(Response::Changes { revision: 2, changes })];
-            fit_frame(1, &mut responses);
+            let changes =
+                vec![Change { revision: Revision(2), key, now: None, previous: None }; 100_000];
+            let mut responses = [Ok(Response::Changes { revision: Revision(2), changes })];
+            fit_frame(NodeId::new(1).unwrap(), &mut responses);
             assert_eq!(!matches!(responses, [Err(Fault::TooLarge { .. })]), fits);
         }
     }

@@ -7,7 +7,7 @@
 use std::{cell::Cell, io};
 
 use bytes::Bytes;
-use kv_types::{KeyRange, KeyValue};
+use kv_types::{KeyRange, KeyValue, LeaseId, Revision};
 use lsm_store::{FillCache, IterOptions, View};
 
 use crate::{
@@ -25,9 +25,9 @@ pub struct SortedExport {
     /// `None` if the disk has no room.
     sorted: Option<Sorted>,
     /// The revision of the export.
-    pub revision: u64,
+    pub revision: Revision,
     /// The id and the TTL in milliseconds of each lease, sorted by id.
-    pub leases: Vec<(u64, u64)>,
+    pub leases: Vec<(LeaseId, u64)>,
 }
 
 #[derive(Debug)]
@@ -130,7 +130,7 @@ impl Source {
                 true
             })?;
             batch.sort();
-            batch.records(0).try_for_each(&mut visit)?;
+            batch.records(Revision::ZERO).try_for_each(&mut visit)?;
             next = end.get();
         }
         Ok(())
@@ -152,7 +152,7 @@ impl SortedExport {
     pub fn visit(
         &self,
         with_items: bool,
-        mut visit: impl FnMut((u64, u64), usize, &[u8]) -> io::Result<()>,
+        mut visit: impl FnMut((Revision, u64), usize, &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut each = |record: Record<'_>| {
             let place = (record.revision(), record.ordinal());
@@ -163,7 +163,7 @@ impl SortedExport {
             }
         };
         match &self.sorted {
-            Some(sorted) => sorted.visit(0, |record| each(record).map(|()| true)),
+            Some(sorted) => sorted.visit(Revision::ZERO, |record| each(record).map(|()| true)),
             None => self.source.rescan(each),
         }
     }

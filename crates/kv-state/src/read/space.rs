@@ -3,7 +3,7 @@
 use std::{ops::Bound, time::Instant};
 
 use bytes::Bytes;
-use kv_types::{Fault, Sizes, SpacePage, SpaceRequest, SpaceSum};
+use kv_types::{Fault, Revision, Sizes, SpacePage, SpaceRequest, SpaceSum};
 use lsm_store::Error;
 
 use crate::{
@@ -41,7 +41,7 @@ impl StateReader {
             }
             steps += 1;
             self.check_deadline(Some(deadline), steps)?;
-            let revision = version.sequence.0;
+            let revision = Revision(version.sequence.0);
             let (bytes, until) = match version.value {
                 Some((head, len)) => {
                     let (_, layout) = RowHeader::decode(head).map_err(|it| self.storage(&it))?;
@@ -68,7 +68,7 @@ impl StateReader {
     /// `Storage`, or `Timeout` once `is_cancelled`.
     pub fn history_bytes(
         &self,
-        (from, to): (u64, u64),
+        (from, to): (Revision, Revision),
         is_cancelled: impl Fn() -> bool,
     ) -> Result<u64, Fault> {
         let (failed, view) = (|error: Error| self.storage(&error), self.newest().0);
@@ -81,7 +81,7 @@ impl StateReader {
                 version.key.clone_into(&mut key);
                 replaced_at = None;
             }
-            let revision = version.sequence.0;
+            let revision = Revision(version.sequence.0);
             let until = if version.value.is_some() { replaced_at } else { Some(revision) };
             replaced_at = Some(revision);
             all += version.stored_bytes;

@@ -3,7 +3,10 @@
 use std::{ops::Bound, sync::Arc};
 
 use bytes::Bytes;
-use kv_types::{AdminResponse, Fault, Outcome, Response, Threshold, WireStamp, ttl::CreatedLeases};
+use kv_types::{
+    AdminResponse, Fault, LeaseId, Outcome, Response, Revision, Threshold, WireStamp,
+    ttl::CreatedLeases,
+};
 use lsm_store::View;
 
 use crate::{
@@ -29,7 +32,7 @@ pub struct StoredAges {
     /// Its Unix time, by the clock of the leader that logged it.
     pub unix_ms: u64,
     /// Evenly spaced revisions, oldest first, each with the Unix time at which the store had reached it.
-    pub revisions: Vec<(u64, u64)>,
+    pub revisions: Vec<(Revision, u64)>,
 }
 
 impl StateReader {
@@ -40,7 +43,7 @@ impl StateReader {
     ///
     /// # Errors
     /// `Storage`.
-    pub fn stamps(&self, changes: &[(u64, Bytes)]) -> Outcome<Response> {
+    pub fn stamps(&self, changes: &[(Revision, Bytes)]) -> Outcome<Response> {
         let (view, current) = self.newest();
         let history = self.floor(&view)?..=current;
         // A backup asks without keys.
@@ -82,7 +85,7 @@ impl StateReader {
         if oldest_unix_ms.is_some_and(|oldest_ms| oldest_ms <= unix_ms) {
             let (mut low, mut high) = (oldest, current);
             while low < high {
-                let middle = low + (high - low).div_ceil(2);
+                let middle = low + (high.since(low)).div_ceil(2);
                 if self.reached_at(&view, middle)? <= Some(unix_ms) {
                     low = middle;
                 } else {
@@ -99,10 +102,11 @@ impl StateReader {
     ///
     /// # Errors
     /// `Storage`.
-    pub fn created_leases(&self, after: u64, upto: u64) -> Result<CreatedLeases, Fault> {
+    pub fn created_leases(&self, after: Revision, upto: Revision) -> Result<CreatedLeases, Fault> {
         let failed = |error: lsm_store::Error| self.storage(&error);
         let (view, mut created) = (self.newest().0, CreatedLeases { upto, ttls_ms: Vec::new() });
-        let (first, last) = (lease_key(after, u64::MAX), lease_key(upto.max(after), u64::MAX));
+        let (first, last) =
+            (lease_key(after, LeaseId(u64::MAX)), lease_key(upto.max(after), LeaseId(u64::MAX)));
         let rows = view.iter(META, Bound::Excluded(&first), Bound::Included(&last));
         let (mut rows, mut previous) = (rows.map_err(failed)?, after);
         let mut has_row = rows.seek_to_first().map_err(failed)?;
@@ -131,7 +135,7 @@ impl StateReader {
     /// Reads the ages from a state that has just been loaded. A revision whose row is damaged only counts as young.
     pub(crate) fn publish_ages(&self, view: &View, state: &State) {
         let first = state.floor().max(state.clock.ordered_from);
-        let step = state.revision.saturating_sub(first).div_ceil(AGES);
+        let step = state.revision.since(first).div_ceil(AGES);
         let picked = (1..=AGES).map(|at| (first + at * step).min(state.revision));
         let dated = picked.filter_map(|it| Some((it, self.reached_at(view, it).ok()??)));
         self.stored_ages.store(Arc::new(StoredAges {
@@ -148,16 +152,18 @@ impl StateReader {
     }
 
     /// Returns the time at which the store reached a revision.
-    fn reached_at(&self, view: &View, revision: u64) -> Result<Option<u64>, Fault> {
+    fn reached_at(&self, view: &View, revision: Revision) -> Result<Option<u64>, Fault> {
         let spans = self.spans(view, &row_key(revision))?;
         Ok(spans.iter().rfind(|span| span.first <= revision).map(|span| span.unix_ms))
     }
 
     /// Returns whether `revision` is known to have changed `key`.
-    fn changed(&self, revision: u64, key: &[u8]) -> Result<bool, Fault> {
+    fn changed(&self, revision: Revision, key: &[u8]) -> Result<bool, Fault> {
         let written_at = |revision| {
             let found = self.past(revision)?.get_lazy(DATA, key);
-            Ok(found.map_err(|error| self.storage(&error))?.map(|found| found.sequence().0))
+            Ok(found
+                .map_err(|error| self.storage(&error))?
+                .map(|found| Revision(found.sequence().0)))
         };
         let changed = written_at(revision).and_then(|written| match written {
             Some(written) => Ok(written == revision),

@@ -9,10 +9,11 @@ use std::{ops::RangeInclusive, slice};
 
 use bytes::Bytes;
 use kv_types::{
-    Fault, KeyRange, KeyValue, Nested, OrderedTransaction, Outcome, Projection, Response,
+    Fault, KeyRange, KeyValue, Nested, OrderedTransaction, Outcome, Projection, Response, Revision,
     TransactionResult,
 };
 use lsm_store::{FillCache, View};
+use raft_core::NodeId;
 
 use crate::{
     apply_error::ApplyError,
@@ -74,7 +75,7 @@ impl StateReader {
     pub(crate) fn txn_response(
         &self,
         txn: Txn<'_>,
-        revision: u64,
+        revision: Revision,
         wrote: bool,
         trace: &TxnTrace,
     ) -> Outcome<Response> {
@@ -83,7 +84,7 @@ impl StateReader {
     }
 
     /// Checks the response that a transaction would get at `revision`, without keeping it.
-    pub(crate) fn check_txn_response(&self, txn: Txn<'_>, revision: u64) -> Result<(), Fault> {
+    pub(crate) fn check_txn_response(&self, txn: Txn<'_>, revision: Revision) -> Result<(), Fault> {
         let trace = TxnTrace::default();
         let mut replay = Replay::new(self, txn, self.past(revision)?, (revision, revision), &trace);
         replay.size.is_kept = false;
@@ -108,7 +109,7 @@ fn load(previous: Option<LazyRow>, key: &Bytes) -> Result<Option<KeyValue>, Appl
 
 /// The size of a response so far.
 struct Size<'a> {
-    node: u64,
+    node: NodeId,
     mode: Mode,
     wrote: bool,
     account: &'a dyn ResponseAccount,
@@ -146,11 +147,11 @@ struct Replay<'a> {
     view: View,
     mode: Mode,
     /// The store's revisions before and after the transaction.
-    before: u64,
-    after: u64,
+    before: Revision,
+    after: Revision,
     /// The revisions that a read may name. The applier has checked those of an applied transaction, which a later compaction
     /// must not cost its response.
-    readable: RangeInclusive<u64>,
+    readable: RangeInclusive<Revision>,
     writes: WriteSet<'a>,
     /// Whether a put can affect the response to another operation. If not, it needs no lookup.
     observes_puts: bool,
@@ -164,7 +165,7 @@ impl<'a> Replay<'a> {
         reader: &'a StateReader,
         txn: Txn<'a>,
         view: View,
-        (before, after): (u64, u64),
+        (before, after): (Revision, Revision),
         trace: &'a TxnTrace,
     ) -> Self {
         Self {
@@ -173,7 +174,7 @@ impl<'a> Replay<'a> {
             mode: txn.mode(),
             before,
             after,
-            readable: 0..=u64::MAX,
+            readable: Revision::ZERO..=Revision::MAX,
             writes: WriteSet::new(before),
             observes_puts: txn.mode() == Mode::Ordered
                 && match trace.decisions[..] {
@@ -245,7 +246,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Returns the revision to report for a write. In ordered mode, it advances with the first effective one.
-    const fn revision(&self) -> u64 {
+    const fn revision(&self) -> Revision {
         match self.mode {
             Mode::Snapshot => self.after,
             Mode::Ordered => self.writes.revision,

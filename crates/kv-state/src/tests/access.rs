@@ -109,7 +109,10 @@ fn revoked_permission_is_rechecked_at_apply() {
     assert!(is_denied(&store.write(Some(Author { user: NOBODY, epoch: 0 }), put("a"))));
     assert!(is_denied(&store.write(None, put("a"))), "from a node that has not applied any users");
     assert_eq!(store.applier.applied().revision, revision, "nothing was written");
-    assert!(store.write(None, WriteOperation::Compact { revision: 2 }).is_ok(), "the leader's own");
+    assert!(
+        store.write(None, WriteOperation::Compact { revision: Revision(2) }).is_ok(),
+        "the leader's own"
+    );
 }
 
 #[test]
@@ -167,7 +170,7 @@ fn users_roles_and_owners_survive_a_restart() {
     let again = open(&vfs, 2, 1 << 20);
     assert_eq!((&again.access, again.applied().state_hash), (&access, hash));
     assert_eq!(again.live_access.now().report(), access.report());
-    assert_eq!(again.live_access.lease_owner(2), 1);
+    assert_eq!(again.live_access.lease_owner(LeaseId(2)), 1);
 }
 
 #[test]
@@ -204,7 +207,7 @@ fn a_restore_enables_authentication_only_together_with_releasing_its_claim() {
 
     assert_eq!(
         store.write(None, finish("v")),
-        Ok(Response::Written { revision: 3, previous: None })
+        Ok(Response::Written { revision: Revision(3), previous: None })
     );
     assert_eq!(store.applier.access.backup(), backup);
     assert!(store.applier.access.needs_token_key());
@@ -232,14 +235,15 @@ fn only_an_administrator_may_suspend_the_expiry_of_leases() {
 
 #[test]
 fn using_a_lease_requires_write_permission_on_its_keys_from_level_four() {
-    let attach = |key: &'static str| Update { key: key.into(), lease: 7, ..Update::default() };
+    let attach =
+        |key: &'static str| Update { key: key.into(), lease: LeaseId(7), ..Update::default() };
     let uses = [
         WriteOperation::Update(Growing(attach("a3"))),
         WriteOperation::Ordered(OrderedTransaction {
             otherwise: vec![OrderedOperation::Put(attach("a3"))],
             ..OrderedTransaction::default()
         }),
-        WriteOperation::RevokeLease { lease: 7 },
+        WriteOperation::RevokeLease { lease: LeaseId(7) },
     ];
     for (level, keys, is_allowed) in [
         (Level::FOUR, &["a1", "a2", "c"][..], true),
@@ -257,7 +261,9 @@ fn using_a_lease_requires_write_permission_on_its_keys_from_level_four() {
         // The lease has no owner, like one from before authentication was enabled.
         let author = |user| Some(Author { user, epoch: store.epoch() });
         let (anonymous, root, ci) = (author(NOBODY), author(1), author(CI));
-        store.write(anonymous, WriteOperation::GrantLeaseAs { lease: 7, ttl_ms: 500 }).unwrap();
+        store
+            .write(anonymous, WriteOperation::GrantLeaseAs { lease: LeaseId(7), ttl_ms: 500 })
+            .unwrap();
         for key in keys {
             store.write(root, WriteOperation::Update(Growing(attach(key)))).unwrap();
         }
@@ -276,9 +282,9 @@ fn using_a_lease_requires_write_permission_on_its_keys_from_level_four() {
 fn leases_have_no_owner_under_etcd_rules() {
     let mut store = Signed::enabled();
     let ci = Some(Author { user: CI, epoch: store.epoch() });
-    store.write(ci, WriteOperation::GrantLeaseAs { lease: 7, ttl_ms: 500 }).unwrap();
+    store.write(ci, WriteOperation::GrantLeaseAs { lease: LeaseId(7), ttl_ms: 500 }).unwrap();
     store.change(AccessChange::AddUser { user: "bob".to_owned(), secret: Secret::None });
-    let operation = WriteOperation::RevokeLease { lease: 7 };
+    let operation = WriteOperation::RevokeLease { lease: LeaseId(7) };
     let revoke = command::encode(&WriteRequest { tag: None, operation });
     let signed = |rules, user| command::sign_under(rules, &revoke, Author { user, epoch: 0 });
     assert_eq!(signed(Rules::Etcd, 3)[0], Level::FOUR.command_version());

@@ -1,6 +1,8 @@
 //! The audit records of applied commands.
 
-use kv_types::{ANONYMOUS, AccessBackup, AccessChange, Growing, ROOT, RestoreMode, Update};
+use kv_types::{
+    ANONYMOUS, AccessBackup, AccessChange, Growing, ROOT, RestoreMode, Revision, Update,
+};
 
 use super::{
     access::{CI, Signed, put},
@@ -31,14 +33,14 @@ fn a_write_is_recorded_once_with_its_user_and_origin() {
     }
     store.write(None, put("denied")).unwrap_err();
     store.apply(&command::tick(), false).unwrap();
-    store.apply(&command::compact(2), false).unwrap();
+    store.apply(&command::compact(Revision(2)), false).unwrap();
     let summary = WriteSummary { kind: "put", put: vec!["a".into()], ..WriteSummary::default() };
     let expected = AppliedCommand {
         index: session + 1,
         user: "ci".to_owned(),
         origin: Some(origin()),
         action: Action::Write(summary),
-        revision: Some(2),
+        revision: Some(Revision(2)),
         outcome: AuditOutcome::Applied,
     };
     assert_eq!(store.applier.take_audit(), [expected]);
@@ -61,7 +63,9 @@ fn the_scope_selects_the_commands() {
             mode: RestoreMode::DryRun,
         });
         store.write(None, put("a")).unwrap();
-        store.apply(&command::with_origin(&command::compact(2), &origin()), false).unwrap();
+        store
+            .apply(&command::with_origin(&command::compact(Revision(2)), &origin()), false)
+            .unwrap();
         let records = store.applier.take_audit();
         assert_eq!(records.iter().map(|it| &*it.user).collect::<Vec<_>>(), users, "{scope:?}");
         let rejected = AuditOutcome::Rejected(error.to_string());
@@ -73,7 +77,9 @@ fn the_scope_selects_the_commands() {
 fn each_ended_lease_is_recorded_with_a_bounded_list_of_keys() {
     let mut store = Signed::new(&MemVfs::new(1));
     // The number and length of the keys of leases 1 to 4.
-    for (lease, (count, length)) in (1..).zip([(1_001, 8), (2, 8), (0, 8), (70, 1_024)]) {
+    for (lease, (count, length)) in
+        (1..).map(LeaseId).zip([(1_001, 8), (2, 8), (0, 8), (70, 1_024)])
+    {
         store.write(None, WriteOperation::GrantLeaseAs { lease, ttl_ms: 1_000 }).unwrap();
         for number in 0..count {
             let key = format!("{lease}{number:0>digits$}", digits = length - 1).into();
@@ -83,12 +89,19 @@ fn each_ended_lease_is_recorded_with_a_bounded_list_of_keys() {
     }
     let (mut store, gone) = (audited(store, AuditScope::Writes), 9);
     let before = store.applier.applied().revision;
-    store.write(None, WriteOperation::RevokeLease { lease: 1 }).unwrap();
-    store.apply(&command::end_leases(&[2, gone, 3, 4]), false).unwrap();
+    store.write(None, WriteOperation::RevokeLease { lease: LeaseId(1) }).unwrap();
+    store.apply(&command::end_leases(&[2, gone, 3, 4].map(LeaseId)), false).unwrap();
     let outline = |record: AppliedCommand| {
         let Action::Write(it) = record.action else { panic!("{record:?}") };
-        let revision = record.revision.map(|revision| revision - before);
-        (it.kind, it.lease.unwrap(), revision, it.deleted.len(), it.deleted_count, it.is_truncated)
+        let revision = record.revision.map(|revision| revision.0 - before.0);
+        (
+            it.kind,
+            it.lease.unwrap().0,
+            revision,
+            it.deleted.len(),
+            it.deleted_count,
+            it.is_truncated,
+        )
     };
     let expected = [
         ("revoke_lease", 1, Some(1), 1_000, 1_001, true),
@@ -113,7 +126,7 @@ fn records_list_exactly_the_written_keys() {
             let (revision, context) = (applier.applied().revision, format!("{seed}/{index}"));
             let mut records = applier.take_audit();
             // Of the leases that expire together, check the last one that has keys.
-            let written: Vec<u64> = records.iter().filter_map(|it| it.revision).collect();
+            let written: Vec<Revision> = records.iter().filter_map(|it| it.revision).collect();
             assert_eq!(written.last().copied().unwrap_or(after), revision, "{context}");
             let after = written.iter().rev().nth(1).copied().unwrap_or(after);
             records.sort_by_key(|it| it.revision);

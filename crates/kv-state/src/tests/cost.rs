@@ -10,7 +10,7 @@ use crate::{
     read_on_account,
     response_size::memory_bytes,
 };
-use kv_types::Fault;
+use kv_types::{Fault, LeaseId};
 
 const BUDGET: Budget = Budget {
     read_entries: 100,
@@ -44,7 +44,7 @@ impl Node {
         self.apply(&encode(operation))
     }
 
-    fn fill(&mut self, keys: usize, value_bytes: usize, lease: u64) {
+    fn fill(&mut self, keys: usize, value_bytes: usize, lease: LeaseId) {
         let value = Bytes::from(vec![7; value_bytes]);
         let put = |key| Update { key, value: value.clone(), lease, ..Update::default() };
         self.write(ordered((0..keys).map(key).map(put).map(OrderedOperation::Put))).unwrap();
@@ -115,7 +115,7 @@ fn scans_are_charged_for_keys_bytes_and_tombstones() {
     // The engine would remember a longer run of tombstones, and skip it.
     for (keys, value_bytes, are_deleted) in [(40, 1, false), (4, 100 << 10, false), (30, 1, true)] {
         let mut node = Node::at(Level::FOUR);
-        node.fill(keys, value_bytes, 0);
+        node.fill(keys, value_bytes, LeaseId::NONE);
         if are_deleted {
             node.write(WriteOperation::DeleteRange { range: all() }).unwrap();
         }
@@ -127,7 +127,7 @@ fn scans_are_charged_for_keys_bytes_and_tombstones() {
 #[test]
 fn count_after_writes_comes_from_the_census_and_still_counts_against_the_limit() {
     let mut node = Node::at(Level::FIVE);
-    node.fill(90, 1, 0);
+    node.fill(90, 1, LeaseId::NONE);
     let put = |key| OrderedOperation::Put(Update { key, ..Update::default() });
     let keys = |from, to| KeyRange { start: key(from), end: Some(key(to)) };
     let count = |limit| read(all(), Projection::Count, limit);
@@ -164,7 +164,7 @@ fn count_after_writes_comes_from_the_census_and_still_counts_against_the_limit()
 #[test]
 fn with_key_blocks_counts_are_not_charged_for_values() {
     let mut node = Node::at(Level::FIVE);
-    node.fill(4, 100 << 10, 0);
+    node.fill(4, 100 << 10, LeaseId::NONE);
     assert_eq!(scans(4).map(|it| node.admits(it)), [true; 4]);
     assert!(!node.admits(ordered(vec![read(all(), Projection::KeyValues, None); 4])));
 }
@@ -172,7 +172,7 @@ fn with_key_blocks_counts_are_not_charged_for_values() {
 #[test]
 fn a_scan_that_ends_early_is_charged_only_for_what_it_reads() {
     let mut node = Node::at(Level::FOUR);
-    node.fill(200, 1, 0);
+    node.fill(200, 1, LeaseId::NONE);
     assert!(node.admits(comparisons(Check::Absent, 10)));
     assert!(node.admits(ordered([read(all(), Projection::KeyValues, Some(5))])));
 }
@@ -180,9 +180,9 @@ fn a_scan_that_ends_early_is_charged_only_for_what_it_reads() {
 #[test]
 fn deletes_are_limited_by_their_keys_and_not_by_their_values() {
     let mut node = Node::at(Level::FOUR);
-    node.write(WriteOperation::GrantLeaseAs { lease: 9, ttl_ms: 1_000 }).unwrap();
+    node.write(WriteOperation::GrantLeaseAs { lease: LeaseId(9), ttl_ms: 1_000 }).unwrap();
     for (keys, is_admitted) in [(50, true), (51, false)] {
-        node.fill(keys, 100 << 10, 9);
+        node.fill(keys, 100 << 10, LeaseId(9));
         for delete in [
             WriteOperation::DeleteRange { range: all() },
             ordered([OrderedOperation::Delete(all())]),
@@ -191,7 +191,7 @@ fn deletes_are_limited_by_their_keys_and_not_by_their_values() {
             assert_eq!(node.admits(delete), is_admitted);
             assert_eq!(node.0.listings.take(&all()).is_some(), is_admitted);
         }
-        assert_eq!(node.admits(WriteOperation::RevokeLease { lease: 9 }), is_admitted);
+        assert_eq!(node.admits(WriteOperation::RevokeLease { lease: LeaseId(9) }), is_admitted);
     }
 }
 
@@ -206,7 +206,7 @@ fn transactions_on_a_few_keys_are_not_measured() {
 #[test]
 fn a_transaction_whose_response_is_too_large_has_no_effect() {
     let mut node = Node::at(Level::FOUR);
-    node.fill(17, 1 << 20, 0);
+    node.fill(17, 1 << 20, LeaseId::NONE);
     let revision = node.0.state.revision;
     let keys = || (0..17).map(key);
     let replace = |key| Update { key, return_previous: true, ..Update::default() };
@@ -227,11 +227,11 @@ fn a_transaction_whose_response_is_too_large_has_no_effect() {
 #[test]
 fn below_level_4_a_logged_transaction_is_applied_whatever_its_response() {
     let mut node = Node::at(Level::THREE);
-    node.fill(17, 1 << 20, 0);
+    node.fill(17, 1 << 20, LeaseId::NONE);
     let drain = [read(all(), Projection::KeyValues, None), OrderedOperation::Delete(all())];
     let error = node.write(ordered(drain)).map(drop).unwrap_err();
-    assert_matches!(error.clone(), Fault::ResponseLost { revision: 3, .. }, "{error}");
-    assert_eq!(node.0.state.revision, 3);
+    assert_matches!(error.clone(), Fault::ResponseLost { revision: Revision(3), .. }, "{error}");
+    assert_eq!(node.0.state.revision, Revision(3));
 }
 
 #[test]
@@ -239,7 +239,7 @@ fn values_are_separated_from_level_4_on() {
     let vfs = MemVfs::new(1);
     let mut node = Node(open(&vfs, 1, 64 << 20));
     for level in [Level::TWO, Level::THREE, Level::FOUR] {
-        node.fill(3, 2000, 0);
+        node.fill(3, 2000, LeaseId::NONE);
         node.0.store.flush().unwrap();
         assert_eq!(node.0.store.formats(), Level::ONE.formats(), "below level {level}");
         node.apply(&command::raise_level(level)).unwrap();
@@ -290,27 +290,32 @@ fn only_requests_that_need_a_value_read_it() {
         (ordered([read(all(), Projection::KeyValues, None)]), true),
         (plain([range(Projection::Count), range(Projection::KeysOnly)]), false),
         (plain([range(Projection::KeyValues)]), true),
-        (compare(one(), Check::ModRevision(equal, 2)), false),
-        (compare(CompareKeys::Range(all()), Check::Lease(equal, 9)), false),
+        (compare(one(), Check::ModRevision(equal, Revision(2))), false),
+        (compare(CompareKeys::Range(all()), Check::Lease(equal, LeaseId(9))), false),
         (compare(one(), Check::Value(equal, Bytes::new())), true),
         (ordered([put(Update::default())]), false),
         (ordered([put(Update { keep_lease: true, ..Update::default() })]), false),
         (ordered([put(Update { keep_value: true, ..Update::default() })]), true),
         (ordered([put(Update { return_previous: true, ..Update::default() })]), true),
-        (put_if(Condition::Revision(2)), false),
+        (put_if(Condition::Revision(Revision(2))), false),
         // A refusal returns the current value.
         (put_if(Condition::Absent), true),
         (plain([delete(false)]), false),
         (plain([delete(true)]), true),
         (WriteOperation::DeleteRange { range: all() }, false),
-        (WriteOperation::RevokeLease { lease: 9 }, false),
+        (WriteOperation::RevokeLease { lease: LeaseId(9) }, false),
     ] {
         let mut node = Node::at(Level::FOUR);
-        node.write(WriteOperation::GrantLeaseAs { lease: 9, ttl_ms: 1_000 }).unwrap();
+        node.write(WriteOperation::GrantLeaseAs { lease: LeaseId(9), ttl_ms: 1_000 }).unwrap();
         let mut rng = SplitMix64::new(1);
         let value: Bytes =
             (0..VALUE_BYTES / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
-        let fill = |n| Update { key: key(n), value: value.clone(), lease: 9, ..Update::default() };
+        let fill = |n| Update {
+            key: key(n),
+            value: value.clone(),
+            lease: LeaseId(9),
+            ..Update::default()
+        };
         node.write(ordered((0..3).map(fill).map(OrderedOperation::Put))).unwrap();
         node.0.store.flush().unwrap();
         let (answer, cost) = lsm_store::perf::measure(|| node.write(operation.clone()));
@@ -340,7 +345,7 @@ impl ResponseAccount for Account {
 #[test]
 fn response_is_charged_while_it_is_built() {
     let mut node = Node::at(Level::NEWEST);
-    node.fill(30, 100_000, 0);
+    node.fill(30, 100_000, LeaseId::NONE);
     let (reader, projection) = (node.0.reader(), Projection::KeyValues);
     let last =
         OrderedRead { range: all(), revision: None, limit: Some(20), reverse: true, projection };

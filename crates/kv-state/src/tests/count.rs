@@ -2,6 +2,7 @@
 
 use std::assert_matches;
 
+use kv_types::{LeaseId, Revision};
 use lsm_store::perf;
 
 use super::log::{Log, write};
@@ -11,15 +12,15 @@ fn key(n: u64) -> Bytes {
     format!("key/{n:05}").into()
 }
 
-fn put(n: u64, lease: u64) -> Bytes {
+fn put(n: u64, lease: LeaseId) -> Bytes {
     write(WriteOperation::Update(Growing(Update { key: key(n), lease, ..Update::default() })))
 }
 
-fn count(reader: &StateReader, range: &KeyRange, revision: u64) -> u64 {
+fn count(reader: &StateReader, range: &KeyRange, revision: Revision) -> u64 {
     reader.count(&reader.past(revision).unwrap(), range, None, None).unwrap()
 }
 
-fn scan(reader: &StateReader, range: &KeyRange, revision: u64) -> u64 {
+fn scan(reader: &StateReader, range: &KeyRange, revision: Revision) -> u64 {
     let mut keys = 0;
     crate::txn::compare::scan(&reader.past(revision).unwrap(), range, |_row| {
         keys += 1;
@@ -49,23 +50,30 @@ fn counts_equal_a_scan_beside_every_kind_of_write() {
                     create_revision,
                     mod_revision,
                     version: 1,
-                    lease: 0,
+                    lease: LeaseId::NONE,
                 };
                 let changes =
                     vec![Change { revision, key, now: now.then_some(item), previous: None }];
-                write(WriteOperation::Import(Import { after, changes, revision, oldest: 1 }))
+                write(WriteOperation::Import(Import {
+                    after,
+                    changes,
+                    revision,
+                    oldest: Revision(1),
+                }))
             };
             let command = match rng.below(20) {
                 0 => write(WriteOperation::DeleteRange { range: range(&mut rng, 20) }),
-                1 => write(WriteOperation::RevokeLease { lease }),
-                2 | 3 => write(WriteOperation::GrantLeaseAs { lease, ttl_ms: 60_000 }),
+                1 => write(WriteOperation::RevokeLease { lease: LeaseId(lease) }),
+                2 | 3 => {
+                    write(WriteOperation::GrantLeaseAs { lease: LeaseId(lease), ttl_ms: 60_000 })
+                }
                 4 | 5 => import(rng.chance(1, 2)),
-                6..10 => put(n, lease),
-                _ => put(n, 0),
+                6..10 => put(n, LeaseId(lease)),
+                _ => put(n, LeaseId::NONE),
             };
             log.push(0, &command);
             let reader = log.apply();
-            let revision = reader.applied().revision.saturating_sub(rng.below(30)).max(1);
+            let revision = (reader.applied().revision - rng.below(30)).max(Revision(1));
             let range = if rng.chance(1, 4) { KeyRange::prefix("") } else { range(&mut rng, 300) };
             assert_eq!(
                 count(&reader, &range, revision),
@@ -79,7 +87,7 @@ fn counts_equal_a_scan_beside_every_kind_of_write() {
 #[test]
 fn repeated_count_beside_writes_reads_only_the_edges_of_its_range() {
     let mut log = Log::new();
-    (0..20_000).step_by(2).for_each(|n| log.push(0, &put(n, 0)));
+    (0..20_000).step_by(2).for_each(|n| log.push(0, &put(n, LeaseId::NONE)));
     let reader = log.apply();
     log.applier.store.flush().unwrap();
     let blocks = |range: &KeyRange, expected| {
@@ -89,7 +97,7 @@ fn repeated_count_beside_writes_reads_only_the_edges_of_its_range() {
         cost.blocks_read
     };
     assert!(blocks(&KeyRange::prefix("key/"), 10_000) > 10);
-    (1..20_000).step_by(200).for_each(|n| log.push(0, &put(n, 0)));
+    (1..20_000).step_by(200).for_each(|n| log.push(0, &put(n, LeaseId::NONE)));
     log.apply();
     assert_eq!(blocks(&KeyRange::prefix("key/"), 10_100), 0);
     let rest = KeyRange { start: key(9_002), ..KeyRange::prefix("key/") };
@@ -101,11 +109,11 @@ fn repeated_count_beside_writes_reads_only_the_edges_of_its_range() {
 #[test]
 fn count_of_many_small_gaps_observes_its_deadline() {
     let mut log = Log::new();
-    log.push(0, &write(WriteOperation::GrantLeaseAs { lease: 1, ttl_ms: 60_000 }));
-    (0..4_000).for_each(|n| log.push(0, &put(n, u64::from(n % 10 == 0))));
+    log.push(0, &write(WriteOperation::GrantLeaseAs { lease: LeaseId(1), ttl_ms: 60_000 }));
+    (0..4_000).for_each(|n| log.push(0, &put(n, LeaseId(u64::from(n % 10 == 0)))));
     let (reader, all) = (log.apply(), KeyRange::prefix("key/"));
     assert_eq!(count(&reader, &all, reader.applied().revision), 4_000);
-    log.push(0, &write(WriteOperation::RevokeLease { lease: 1 }));
+    log.push(0, &write(WriteOperation::RevokeLease { lease: LeaseId(1) }));
     log.apply();
     let (view, revision) = reader.newest();
     assert!(reader.census.lock().survey(&all, revision).gaps.len() > 300);
@@ -133,8 +141,8 @@ fn stage(from: &mut Applier, to: &Applier) {
 #[test]
 fn snapshot_discards_the_census_and_the_counts_of_old_views() {
     let [mut old, mut new] = [Log::new(), Log::new().restart(2)];
-    (0..10).for_each(|n| old.push(0, &put(n, 0)));
-    (0..10).for_each(|n| new.push(0, &put(n % 7, 0)));
+    (0..10).for_each(|n| old.push(0, &put(n, LeaseId::NONE)));
+    (0..10).for_each(|n| new.push(0, &put(n % 7, LeaseId::NONE)));
     let (reader, all) = (old.apply(), KeyRange::prefix(""));
     let (view, revision) = reader.newest();
     assert_eq!(count(&reader, &all, revision), 10);
@@ -148,7 +156,7 @@ fn snapshot_discards_the_census_and_the_counts_of_old_views() {
     assert_eq!(count(&reader, &all, revision), 7);
     old.entries = new.entries;
     for keys in [8, 9] {
-        old.push(0, &put(20 + keys, 0));
+        old.push(0, &put(20 + keys, LeaseId::NONE));
         assert_eq!(count(&old.apply(), &all, reader.applied().revision), keys);
     }
 }

@@ -2,16 +2,16 @@
 
 use std::path::PathBuf;
 
-use kv_types::{AccessBackup, AccessChange, LEASE_HOLD, RESTORE_MARKER, RestoreMode};
+use kv_types::{AccessBackup, AccessChange, LEASE_HOLD, LeaseId, RESTORE_MARKER, RestoreMode};
 
 use super::log::{Log, put, write};
 use super::*;
 
-fn grant(lease: u64) -> Bytes {
+fn grant(lease: LeaseId) -> Bytes {
     write(WriteOperation::GrantLeaseAs { lease, ttl_ms: 60_000 })
 }
 
-fn attach(key: &'static str, lease: u64) -> Bytes {
+fn attach(key: &'static str, lease: LeaseId) -> Bytes {
     write(WriteOperation::Update(Growing(Update { key: key.into(), lease, ..Update::default() })))
 }
 
@@ -20,10 +20,10 @@ fn attach(key: &'static str, lease: u64) -> Bytes {
 fn damaged_after(last: &[u8]) -> Log {
     let mut log = Log::new();
     log.push(0, &command::set_clock(1));
-    log.push(0, &grant(7));
-    log.push(0, &attach(RESTORE_MARKER, 7));
+    log.push(0, &grant(LeaseId(7)));
+    log.push(0, &attach(RESTORE_MARKER, LeaseId(7)));
     (0..200).for_each(|stamp_ms| log.push(stamp_ms, &put(RESTORE_MARKER)));
-    log.push(200, &attach("k", 7));
+    log.push(200, &attach("k", LeaseId(7)));
     log.push(200, last);
     log.apply();
     damage(&log.vfs, &log.applier, |tables| tables);
@@ -59,7 +59,7 @@ fn entries_wait_for_the_rows_that_they_read_indirectly() {
     let finish = AccessChange::Restore { backup: AccessBackup::default(), mode };
     for (name, last, next, readable) in [
         ("an unrelated entry", command::tick(), command::tick(), 1),
-        ("the permission to use a lease", command::tick(), attach("~", 7), 0),
+        ("the permission to use a lease", command::tick(), attach("~", LeaseId(7)), 0),
         ("the marker of a restore", command::tick(), write(WriteOperation::Access(finish)), 0),
         ("a hold, which the next write ends", grant(LEASE_HOLD), put("~"), 0),
         ("a new hold", command::tick(), grant(LEASE_HOLD), 0),

@@ -12,7 +12,7 @@ use crate::{
 };
 
 fn scan() -> RowScan {
-    RowScan { node: NODE, start: Bytes::new() }
+    RowScan { node: NODE.get(), start: Bytes::new() }
 }
 
 fn apply_all(applier: &mut Applier, entries: &[Entry]) {

@@ -33,9 +33,9 @@ fn writes() -> Vec<WriteOperation> {
             ..Transaction::default()
         }),
         WriteOperation::GrantLease { ttl_ms: 500 },
-        WriteOperation::RevokeLease { lease: 1 },
-        WriteOperation::Compact { revision: 1 },
-        WriteOperation::RaiseRevision { revision: 9 },
+        WriteOperation::RevokeLease { lease: LeaseId(1) },
+        WriteOperation::Compact { revision: Revision(1) },
+        WriteOperation::RaiseRevision { revision: Revision(9) },
         WriteOperation::Update(Growing(update.clone())),
         WriteOperation::Access(AccessChange::Disable),
         WriteOperation::Access(AccessChange::InitTokenKey {
@@ -50,7 +50,7 @@ fn writes() -> Vec<WriteOperation> {
             then: vec![OrderedOperation::Put(update), OrderedOperation::Delete(range)],
             ..OrderedTransaction::default()
         }),
-        WriteOperation::GrantLeaseAs { lease: 1, ttl_ms: 500 },
+        WriteOperation::GrantLeaseAs { lease: LeaseId(1), ttl_ms: 500 },
         WriteOperation::Import(Import::default()),
     ]
 }
@@ -70,9 +70,9 @@ fn all_kinds() -> Vec<Bytes> {
         command::tick(),
         command::set_clock(1),
         command::record_backup(1),
-        command::change_backups(&kv_types::BackupChange::Release { upto: 1 }),
-        command::end_leases(&[1]),
-        command::extend_leases(&[1]),
+        command::change_backups(&kv_types::BackupChange::Release { upto: Revision(1) }),
+        command::end_leases(&[LeaseId(1)]),
+        command::extend_leases(&[LeaseId(1)]),
         command::raise_level(Level::TWO),
         command::check_state(StateCheck { node: 1, index: 2, hash: 3 }),
         command::scan_rows(&RowScan { node: 1, start: Bytes::new() }),

@@ -2,12 +2,13 @@
 
 use std::{assert_matches, cell::Cell};
 
+use kv_types::Revision;
 use lsm_store::{Store, perf};
 
 use super::*;
 use crate::{ResponseAccount, read::events::HistoryPin, response_size::memory_bytes};
 
-fn request(after: u64) -> WatchRequest {
+fn request(after: Revision) -> WatchRequest {
     let ranges = vec![KeyRange { start: Bytes::new(), end: None }];
     WatchRequest { ranges, after, previous: true, wait_ms: 0 }
 }
@@ -15,7 +16,7 @@ fn request(after: u64) -> WatchRequest {
 /// Reads all events after a revision, page by page.
 fn events(
     reader: &StateReader,
-    mut after: u64,
+    mut after: Revision,
     pin: Option<&HistoryPin>,
 ) -> Result<Vec<Change>, Fault> {
     let mut all = Vec::new();
@@ -49,7 +50,7 @@ fn mixed_transaction() -> Logged {
     let put = |key: &'static str| TransactionOperation::Put {
         key: key.into(),
         value: "new".into(),
-        lease: 0,
+        lease: LeaseId::NONE,
         return_previous: false,
     };
     let then = vec![delete("z"), put("m"), delete("a"), put("b")];
@@ -82,14 +83,14 @@ fn cache_and_history_return_the_same_events_in_the_same_order() {
         let mut generator = Generator::new(seed);
         let log: Vec<Logged> = (1..=300).map(|index| generator.next(index).0).collect();
         let [mut watched, mut idle_runs] = [0, 1].map(|_| open(&MemVfs::new(seed), 1, 3000));
-        watched.reader().changes_until(&request(1), None, None).unwrap();
+        watched.reader().changes_until(&request(Revision(1)), None, None).unwrap();
         apply(&mut watched, &log, 1, 300).unwrap();
         apply(&mut idle_runs, &log, 1, 300).unwrap();
-        assert!(watched.reader().recent_changes(&request(1)).is_some(), "seed {seed}");
-        assert!(idle_runs.reader().recent_changes(&request(1)).is_none(), "seed {seed}");
+        assert!(watched.reader().recent_changes(&request(Revision(1))).is_some(), "seed {seed}");
+        assert!(idle_runs.reader().recent_changes(&request(Revision(1))).is_none(), "seed {seed}");
 
-        let cached = events(&watched.reader(), 1, None).unwrap();
-        assert_eq!(events(&idle_runs.reader(), 1, None).unwrap(), cached, "seed {seed}");
+        let cached = events(&watched.reader(), Revision(1), None).unwrap();
+        assert_eq!(events(&idle_runs.reader(), Revision(1), None).unwrap(), cached, "seed {seed}");
         let revisions = cached.chunk_by(|a, b| a.revision == b.revision);
         mixed_revisions += revisions.filter(|it| !it.is_sorted_by_key(|it| &it.key)).count();
     }
@@ -101,7 +102,7 @@ fn watch_far_behind_in_the_cache_gets_its_events_without_a_long_inline_scan() {
     let other = |n| TransactionOperation::Put {
         key: format!("other/{n}").into(),
         value: Bytes::new(),
-        lease: 0,
+        lease: LeaseId::NONE,
         return_previous: false,
     };
     let others = || {
@@ -110,18 +111,22 @@ fn watch_far_behind_in_the_cache_gets_its_events_without_a_long_inline_scan() {
     };
     let mut log = vec![put("a/1")];
     log.extend(std::iter::repeat_with(others).take(10));
-    log.extend([put("b"), put("a/1"), untagged(WriteOperation::Compact { revision: 14 })]);
+    log.extend([
+        put("b"),
+        put("a/1"),
+        untagged(WriteOperation::Compact { revision: Revision(14) }),
+    ]);
     let mut applier = open(&MemVfs::new(1), 1, 1 << 20);
     let reader = with_pages_of_several_events(&applier);
-    reader.changes_until(&request(1), None, None).unwrap();
+    reader.changes_until(&request(Revision(1)), None, None).unwrap();
     apply(&mut applier, &log[..13], 1, 13).unwrap();
 
-    let narrow = WatchRequest { ranges: vec![KeyRange::prefix("a/")], ..request(1) };
+    let narrow = WatchRequest { ranges: vec![KeyRange::prefix("a/")], ..request(Revision(1)) };
     assert!(reader.recent_changes(&narrow).is_none());
-    let (mut changes, revision) = (events(&reader, 1, None).unwrap(), 14);
+    let (mut changes, revision) = (events(&reader, Revision(1), None).unwrap(), 14);
     changes.retain(|change| change.key.starts_with(b"a/"));
     assert_eq!(keys(&changes), "a/1a/1");
-    let expected = Ok(Response::Changes { revision, changes });
+    let expected = Ok(Response::Changes { revision: Revision(revision), changes });
     assert_eq!(reader.changes_until(&narrow, None, None), expected, "from history");
     apply(&mut applier, &log, 14, 1).unwrap();
     assert_eq!(
@@ -143,7 +148,7 @@ fn changes_from_the_memtables_equal_those_of_a_blocking_read_and_need_no_io() {
         let reader = with_pages_of_several_events(&applier);
         for logged in &log {
             let (index, revision) = (applier.applied().index.0, applier.applied().revision);
-            let revision = revision.saturating_sub(generator.rng.below(8)).max(1);
+            let revision = (revision - generator.rng.below(8)).max(Revision(1));
             let compact = untagged(WriteOperation::Compact { revision });
             let logged = if generator.rng.chance(1, 10) { &compact } else { logged };
             applier.apply::<()>(&[logged.entry(index + 1)], &[]).unwrap();
@@ -154,7 +159,7 @@ fn changes_from_the_memtables_equal_those_of_a_blocking_read_and_need_no_io() {
             let request = WatchRequest {
                 ranges: vec![only(&generator.key())],
                 previous: generator.rng.chance(1, 2),
-                ..request(applier.applied().revision.saturating_sub(1 + generator.rng.below(12)))
+                ..request(applier.applied().revision - (1 + generator.rng.below(12)))
             };
             let (found, cost) = perf::measure(|| reader.changes_in_memory(&request));
             // A previous value in a blob file may come from the page cache, which does not block either.
@@ -178,14 +183,14 @@ fn changes_from_the_memtables_equal_those_of_a_blocking_read_and_need_no_io() {
 #[test]
 fn event_at_the_compaction_revision_is_left_to_the_read_with_the_pin() {
     let mut applier = open(&MemVfs::new(1), 1, 1 << 20);
-    let log = [put("a"), put("a"), untagged(WriteOperation::Compact { revision: 3 })];
+    let log = [put("a"), put("a"), untagged(WriteOperation::Compact { revision: Revision(3) })];
     apply(&mut applier, &log, 1, 1).unwrap();
     let reader = applier.reader();
     let pin = reader.pin_history();
     apply(&mut applier, &log, 2, 2).unwrap();
-    let request = WatchRequest { ranges: vec![only(&"a".into())], ..request(2) };
+    let request = WatchRequest { ranges: vec![only(&"a".into())], ..request(Revision(2)) };
     assert_eq!(reader.changes_in_memory(&request), None);
-    assert!(events(&reader, 2, Some(&pin)).unwrap()[0].previous.is_some());
+    assert!(events(&reader, Revision(2), Some(&pin)).unwrap()[0].previous.is_some());
 }
 
 #[test]
@@ -196,14 +201,14 @@ fn long_history_of_a_key_is_left_to_a_reader_thread() {
         let request = WatchRequest { ranges: vec![only(&"a".into())], ..request(after) };
         applier.reader().changes_in_memory(&request).map(|(changes, _)| changes.len())
     };
-    assert_eq!((events(1), events(901)), (None, Some(100)));
+    assert_eq!((events(Revision(1)), events(Revision(901))), (None, Some(100)));
 }
 
 #[test]
 fn a_watch_can_start_at_the_compaction_revision_even_after_a_restart() {
     let vfs = MemVfs::new(1);
     let mut applier = open(&vfs, 1, 1 << 20);
-    let compact = untagged(WriteOperation::Compact { revision: 5 });
+    let compact = untagged(WriteOperation::Compact { revision: Revision(5) });
     let log = [put("a"), put("m"), put("z"), mixed_transaction(), put("m"), compact];
     apply(&mut applier, &log, 1, 6).unwrap();
     let store = applier.reader().engine();
@@ -211,17 +216,20 @@ fn a_watch_can_start_at_the_compaction_revision_even_after_a_restart() {
     drop((applier, store));
 
     let reader = open(&vfs, 2, 1 << 20).reader();
-    let changes = events(&reader, 4, None).unwrap();
+    let changes = events(&reader, Revision(4), None).unwrap();
     assert_eq!(keys(&changes), "azmbm");
     let has_previous: Vec<bool> = changes.iter().map(|it| it.previous.is_some()).collect();
     assert_eq!(has_previous, [false, false, false, false, true]);
-    assert_eq!(events(&reader, 3, None), Err(Fault::Compacted { requested: 3, oldest: 5 }));
+    assert_eq!(
+        events(&reader, Revision(3), None),
+        Err(Fault::Compacted { requested: Revision(3), oldest: Revision(5) })
+    );
 }
 
 #[test]
 fn a_pin_keeps_compacted_events_readable() {
     let mut applier = open(&MemVfs::new(1), 1, 1 << 20);
-    let compact = untagged(WriteOperation::Compact { revision: 6 });
+    let compact = untagged(WriteOperation::Compact { revision: Revision(6) });
     let log = [put("a"), put("m"), put("z"), mixed_transaction(), put("m"), compact];
     apply(&mut applier, &log, 1, 3).unwrap();
     let reader = applier.reader();
@@ -229,11 +237,11 @@ fn a_pin_keeps_compacted_events_readable() {
     apply(&mut applier, &log, 4, 3).unwrap();
     drop_compacted_versions(&mut applier, &reader.engine());
 
-    let changes = events(&reader, 4, Some(&pin)).unwrap();
+    let changes = events(&reader, Revision(4), Some(&pin)).unwrap();
     assert_eq!(keys(&changes), "azmbm");
     assert_eq!(changes.iter().filter(|it| it.previous.is_some()).count(), 4);
-    assert_matches!(events(&reader, 3, Some(&pin)), Err(Fault::Compacted { .. }));
-    assert_matches!(events(&reader, 4, None), Err(Fault::Compacted { .. }));
+    assert_matches!(events(&reader, Revision(3), Some(&pin)), Err(Fault::Compacted { .. }));
+    assert_matches!(events(&reader, Revision(4), None), Err(Fault::Compacted { .. }));
 }
 
 #[test]
@@ -242,7 +250,7 @@ fn previous_values_beyond_the_cache_of_the_write_set_reach_watchers() {
     let put = |key: &'static str| TransactionOperation::Put {
         key: key.into(),
         value: value.clone(),
-        lease: 0,
+        lease: LeaseId::NONE,
         return_previous: false,
     };
     let delete = TransactionOperation::Delete { key: "c".into(), return_previous: false };
@@ -252,10 +260,10 @@ fn previous_values_beyond_the_cache_of_the_write_set_reach_watchers() {
     });
     let mut applier = open(&MemVfs::new(1), 1, 64 << 20);
     let reader = applier.reader();
-    assert!(reader.visit_recent_changes(1, |_| {}), "this enables the cache");
+    assert!(reader.visit_recent_changes(Revision(1), |_| {}), "this enables the cache");
     apply(&mut applier, &log, 1, 2).unwrap();
     let mut events = Vec::new();
-    assert!(reader.visit_recent_changes(2, |it| events.push(it.clone())));
+    assert!(reader.visit_recent_changes(Revision(2), |it| events.push(it.clone())));
     assert_eq!(events.iter().map(|it| &it.key).collect::<Vec<_>>(), ["c", "b", "a"]);
     assert!(
         events.iter().all(|it| it.previous.as_ref().is_some_and(|it| it.value == value)),
@@ -267,7 +275,7 @@ fn previous_values_beyond_the_cache_of_the_write_set_reach_watchers() {
 fn watch_starts_at_an_unreplayed_compaction() {
     let vfs = MemVfs::new(1);
     let mut applier = open(&vfs, 1, 1 << 20);
-    let compact = untagged(WriteOperation::Compact { revision: 5 });
+    let compact = untagged(WriteOperation::Compact { revision: Revision(5) });
     let log = [put("a"), put("m"), put("z"), mixed_transaction(), compact];
     apply(&mut applier, &log, 1, 4).unwrap();
     applier.reader().engine().flush().unwrap();
@@ -275,25 +283,29 @@ fn watch_starts_at_an_unreplayed_compaction() {
     drop(applier);
 
     let reader = open(&vfs, 2, 1 << 20).reader();
-    assert_eq!(reader.applied().oldest_revision, 1);
-    assert_eq!(keys(&events(&reader, 4, None).unwrap()), "azmb");
+    assert_eq!(reader.applied().oldest_revision, Revision(1));
+    assert_eq!(keys(&events(&reader, Revision(4), None).unwrap()), "azmb");
 }
 
 #[test]
 fn historical_read_in_a_write_survives_compaction_in_its_batch() {
     let read = OrderedRead {
         range: only(&"a".into()),
-        revision: Some(2),
+        revision: Some(Revision(2)),
         limit: None,
         reverse: false,
         projection: Projection::KeyValues,
     };
     let then = vec![OrderedOperation::Read(read), OrderedOperation::Delete(only(&"a".into()))];
     let transaction = OrderedTransaction { when: Vec::new(), then, otherwise: Vec::new() };
-    let compact = untagged(WriteOperation::Compact { revision: 4 });
+    let compact = untagged(WriteOperation::Compact { revision: Revision(4) });
     let log = [put("a"), put("a"), untagged(WriteOperation::Ordered(transaction)), compact];
     let responses = apply(&mut open(&MemVfs::new(1), 1, 1 << 20), &log, 1, 4).unwrap();
-    assert_matches!(responses[2].1, Ok(Response::Transaction { revision: 4, .. }), "{responses:?}");
+    assert_matches!(
+        responses[2].1,
+        Ok(Response::Transaction { revision: Revision(4), .. }),
+        "{responses:?}"
+    );
 }
 
 #[test]
@@ -311,7 +323,7 @@ fn catching_up_scans_the_history_once() {
     let reader = applier.reader();
     drop_compacted_versions(&mut applier, &reader.engine());
     let catch_up = |ranges: &[Vec<KeyRange>], pages: usize, after_two_pages: &dyn Fn()| {
-        let mut readers = vec![(Vec::<Change>::new(), 1); ranges.len()];
+        let mut readers = vec![(Vec::<Change>::new(), Revision(1)); ranges.len()];
         for page in 0..pages {
             for (ranges, (all, after)) in ranges.iter().zip(&mut readers) {
                 let request =
@@ -349,7 +361,10 @@ fn catching_up_scans_the_history_once() {
         let tables = vfs.files().into_iter().filter(|it| it.extension() == Some("sst".as_ref()));
         let (len, table) = tables.map(|it| (vfs.content(&it).unwrap().len(), it)).max().unwrap();
         vfs.replace(&table, &vec![0xff; len]).unwrap();
-        assert!(reader.changes_until(&request(1), None, None).is_err(), "a scan needs the table");
+        assert!(
+            reader.changes_until(&request(Revision(1)), None, None).is_err(),
+            "a scan needs the table"
+        );
     };
     assert_eq!(catch_up(&ranges, 2_000, &destroy_the_history), scanned);
 }
@@ -377,7 +392,7 @@ fn with_tiny_keys(revisions: u64, keys: usize) -> (Applier, Vec<Logged>) {
         let put = |number| TransactionOperation::Put {
             key: format!("{revision}/{number}").into(),
             value: "v".into(),
-            lease: 0,
+            lease: LeaseId::NONE,
             return_previous: false,
         };
         let then = (0..keys).map(put).collect();
@@ -391,9 +406,9 @@ fn with_tiny_keys(revisions: u64, keys: usize) -> (Applier, Vec<Logged>) {
 #[test]
 fn page_of_tiny_events_counts_their_fixed_cost() {
     let reader = with_tiny_keys(130, 100).0.reader();
-    let page = reader.changes_until(&request(1), None, None).unwrap();
+    let page = reader.changes_until(&request(Revision(1)), None, None).unwrap();
     assert!((3_000_000..=3 << 20).contains(&memory_bytes(&page)), "{}", memory_bytes(&page));
-    assert_eq!(events(&reader, 1, None).unwrap().len(), 13_000);
+    assert_eq!(events(&reader, Revision(1), None).unwrap().len(), 13_000);
 }
 
 #[test]
@@ -407,7 +422,7 @@ fn large_revision_is_reserved_before_it_is_built() {
         let budget = FixedAccount { free, ..FixedAccount::default() };
         reader.clear_caches();
         let (result, cost) = perf::measure(|| {
-            reader.changes_on_account(&request(5), None, None, &budget, usize::MAX)
+            reader.changes_on_account(&request(Revision(5)), None, None, &budget, usize::MAX)
         });
         (result, budget.deferred.get(), cost.blocks_read)
     };
@@ -417,7 +432,9 @@ fn large_revision_is_reserved_before_it_is_built() {
     assert!(matches!(read(all - 1), (Err(_), needed, 0) if needed == all), "the size is known");
     let (Ok(response), 0, _) = read(all) else { panic!("it has what it asked for") };
     assert_eq!(memory_bytes(&response), all);
-    let Response::Changes { revision: 6, changes } = response else { panic!("another revision") };
+    let Response::Changes { revision: Revision(6), changes } = response else {
+        panic!("another revision")
+    };
     assert_eq!(changes.iter().filter(|it| it.previous.is_some()).count(), 20_000);
     assert!(changes.is_sorted_by_key(|it| &it.key));
 }

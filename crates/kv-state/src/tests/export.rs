@@ -15,7 +15,7 @@ fn filled_from(vfs: &MemVfs, keys: u64, value_bytes_min: u64) -> StateReader {
     let put = |number: u64| TransactionOperation::Put {
         key: format!("k{}", number * 7919 % keys).into(),
         value: vec![b'v'; usize::try_from(value_bytes_min + number % 40).unwrap()].into(),
-        lease: 0,
+        lease: LeaseId::NONE,
         return_previous: false,
     };
     let transaction = |first: u64| {

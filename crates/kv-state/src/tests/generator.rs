@@ -1,10 +1,12 @@
 //! Generates valid random commands, with the model's responses.
 
+use kv_types::{LeaseId, Revision};
+
 use super::*;
 
 pub(super) struct Generator {
     /// The first command raises the revision to this one.
-    pub(super) raised: Option<u64>,
+    pub(super) raised: Option<Revision>,
     pub(super) rng: SplitMix64,
     pub(super) model: Model,
     pub(super) tags: BTreeMap<u64, (u64, u64)>,
@@ -42,7 +44,7 @@ impl Generator {
             (0, _) => Condition::Absent,
             (1, Some(current)) => Condition::Value(current.value),
             (2, Some(current)) => Condition::Revision(current.mod_revision),
-            (1 | 3, None) => Condition::Revision(1 + self.rng.below(9)),
+            (1 | 3, None) => Condition::Revision(Revision(1 + self.rng.below(9))),
             (3, Some(_)) => Condition::Value(self.value()),
             _ => Condition::Always,
         }
@@ -58,7 +60,7 @@ impl Generator {
         match self.rng.below(20) {
             16..=18 => WriteOperation::Ordered(self.ordered(2)),
             19 => WriteOperation::GrantLeaseAs {
-                lease: u64::MAX - self.rng.below(8),
+                lease: LeaseId(u64::MAX - self.rng.below(8)),
                 ttl_ms: LONG_TTL_MS_MAX,
             },
             14 | 15 => {
@@ -68,7 +70,7 @@ impl Generator {
                     value: if keep_value { Bytes::new() } else { self.value() },
                     condition,
                     return_previous,
-                    lease: if keep_lease { 0 } else { self.lease() },
+                    lease: if keep_lease { LeaseId::NONE } else { self.lease() },
                     keep_value,
                     keep_lease,
                 }))
@@ -83,13 +85,13 @@ impl Generator {
     }
 
     /// Returns an existing lease, occasionally an unknown one, or 0 if there are none.
-    fn lease(&mut self) -> u64 {
-        let leases: Vec<u64> = self.model.leases.iter().copied().collect();
+    fn lease(&mut self) -> LeaseId {
+        let leases: Vec<LeaseId> = self.model.leases.iter().copied().collect();
         if self.rng.chance(1, 20) {
-            return 1_000_000;
+            return LeaseId(1_000_000);
         }
         let at = usize::try_from(self.rng.below(leases.len().max(1) as u64)).unwrap();
-        leases.get(at).copied().unwrap_or(0)
+        leases.get(at).copied().unwrap_or(LeaseId::NONE)
     }
 
     /// Returns a valid transaction. Invalid ones are never logged.
@@ -131,7 +133,11 @@ impl Generator {
                     value: if keep_value { Bytes::new() } else { self.value() },
                     condition: Condition::Always,
                     return_previous: self.rng.chance(1, 2),
-                    lease: if keep_lease || self.rng.chance(1, 2) { 0 } else { self.lease() },
+                    lease: if keep_lease || self.rng.chance(1, 2) {
+                        LeaseId::NONE
+                    } else {
+                        self.lease()
+                    },
                     keep_value,
                     keep_lease,
                 })
@@ -141,7 +147,7 @@ impl Generator {
             9 if levels > 0 => OrderedOperation::Transaction(Nested::new(self.ordered(levels - 1))),
             _ => {
                 let oldest = self.model.oldest;
-                let revisions = self.model.revision() + 2 - oldest;
+                let revisions = (self.model.revision() + 2).since(oldest);
                 let past = self.rng.chance(1, 6).then(|| oldest + self.rng.below(revisions));
                 let projections = [Projection::KeyValues, Projection::KeysOnly, Projection::Count];
                 OrderedOperation::Read(OrderedRead {
@@ -166,9 +172,9 @@ impl Generator {
             1 => Check::Absent,
             2 => Check::Value(relation, self.value()),
             3 => Check::Version(relation, of(|item| item.version)),
-            4 => Check::CreateRevision(relation, of(|item| item.create_revision)),
-            5 => Check::ModRevision(relation, of(|item| item.mod_revision)),
-            _ => Check::Lease(relation, of(|item| item.lease)),
+            4 => Check::CreateRevision(relation, Revision(of(|item| item.create_revision.0))),
+            5 => Check::ModRevision(relation, Revision(of(|item| item.mod_revision.0))),
+            _ => Check::Lease(relation, LeaseId(of(|item| item.lease.0))),
         };
         let keys = if self.rng.chance(1, 4) {
             CompareKeys::Range(self.range())
@@ -182,7 +188,7 @@ impl Generator {
         let (key, return_previous) = (self.key(), self.rng.chance(1, 2));
         match self.rng.below(12) {
             0..=5 => {
-                let lease = if self.rng.chance(1, 2) { self.lease() } else { 0 };
+                let lease = if self.rng.chance(1, 2) { self.lease() } else { LeaseId::NONE };
                 TransactionOperation::Put { key, value: self.value(), lease, return_previous }
             }
             6 | 7 => TransactionOperation::Delete { key, return_previous },

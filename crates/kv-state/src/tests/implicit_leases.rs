@@ -27,7 +27,7 @@ fn lease_exists_exactly_while_it_has_a_key() {
         let (mut generator, mut log) = (Generator::new(seed), at_newest_level());
         for step in 0..200 {
             let (key, leases) = (generator.key(), log.apply().lease_ids().unwrap().1);
-            let lease = leases.get(step % leases.len().max(1)).copied().unwrap_or(0);
+            let lease = leases.get(step % leases.len().max(1)).copied().unwrap_or(LeaseId::NONE);
             let update = |lease| {
                 let update = Update { key: key.clone(), lease, ..Update::default() };
                 write(WriteOperation::Update(Growing(update)))
@@ -38,7 +38,7 @@ fn lease_exists_exactly_while_it_has_a_key() {
                 Annex::Ttls(Ttls(Vec::from_iter(ttls)))
             };
             let command = match generator.rng.below(12) {
-                0..3 => with_annex(&update(0), &ttls(vec![key.clone()])),
+                0..3 => with_annex(&update(LeaseId::NONE), &ttls(vec![key.clone()])),
                 3..5 => {
                     let transaction = write(WriteOperation::Transaction(generator.transaction()));
                     with_annex(&transaction, &ttls((0..4).map(|_| generator.key()).collect()))
@@ -59,7 +59,7 @@ fn lease_exists_exactly_while_it_has_a_key() {
             let outcome = execute(&mut log, &command);
             let reader = log.apply();
             let used = BTreeSet::from_iter(contents(&reader).iter().map(|it| it.lease));
-            let used = Vec::from_iter(used.into_iter().filter(|lease| *lease != 0));
+            let used = Vec::from_iter(used.into_iter().filter(|lease| *lease != LeaseId::NONE));
             assert_eq!(
                 reader.lease_ids().unwrap().1,
                 used,

@@ -127,12 +127,12 @@ fn usage_equals_a_scan_and_decides_each_write() {
                 continue;
             }
             let operation = match generator.rng.below(8) {
-                0 => WriteOperation::GrantLeaseAs { lease: 7, ttl_ms: 500 },
-                1 => WriteOperation::RevokeLease { lease: 7 },
+                0 => WriteOperation::GrantLeaseAs { lease: LeaseId(7), ttl_ms: 500 },
+                1 => WriteOperation::RevokeLease { lease: LeaseId(7) },
                 2 => WriteOperation::Update(Growing(Update {
                     key: generator.key(),
                     value: generator.value(),
-                    lease: 7,
+                    lease: LeaseId(7),
                     ..Update::default()
                 })),
                 _ => generator.operation(),
@@ -198,15 +198,20 @@ fn import_is_judged_by_its_final_state() {
             let now = KeyValue {
                 key: key.clone(),
                 value,
-                create_revision: revision,
-                mod_revision: revision,
+                create_revision: Revision(revision),
+                mod_revision: Revision(revision),
                 version: 1,
-                lease: 0,
+                lease: LeaseId::NONE,
             };
-            Change { revision, key, now: exists.then_some(now), previous: None }
+            Change { revision: Revision(revision), key, now: exists.then_some(now), previous: None }
         };
         let changes = (2..).zip(changes).map(change).collect();
-        log::write(WriteOperation::Import(Import { after: 1, changes, revision: 9, oldest: 1 }))
+        log::write(WriteOperation::Import(Import {
+            after: Revision(1),
+            changes,
+            revision: Revision(9),
+            oldest: Revision(1),
+        }))
     };
     let three = [("a1", true), ("a2", true), ("a3", true), ("a1", false)];
     assert_matches!(execute(&mut log, &import(&three[..3])), Err(Fault::LimitExceeded { .. }));

@@ -29,16 +29,17 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use kv_types::{
     Change, Check, Compare, CompareKeys, Condition, Consistency, Fault, GetRequest, Growing,
-    Import, KeyRange, KeyValue, Nested, OrderedOperation, OrderedRead, OrderedTransaction, Outcome,
-    Projection, RangeRequest, Relation, Response, SessionTag, Transaction, TransactionOperation,
-    TransactionResult, Update, WatchRequest, WriteOperation, WriteRequest, only,
+    Import, KeyRange, KeyValue, LeaseId, Nested, OrderedOperation, OrderedRead, OrderedTransaction,
+    Outcome, Projection, RangeRequest, Relation, Response, Revision, SessionTag, Transaction,
+    TransactionOperation, TransactionResult, Update, WatchRequest, WriteOperation, WriteRequest,
+    only,
 };
 use lsm_store::{
     Executor, Options,
     rng::SplitMix64,
     vfs::{CrashPolicy, MemVfs, Vfs},
 };
-use raft_core::{Body, Entry, LogIndex, LogPos, Term};
+use raft_core::{Body, Entry, LogIndex, LogPos, NodeId, Term};
 
 use self::{generator::Generator, model::Model};
 use super::{
@@ -51,7 +52,7 @@ use crate::{
     limits::Limits,
 };
 
-const NODE: u64 = 7;
+const NODE: NodeId = NodeId::new(7).unwrap();
 
 fn open(vfs: &MemVfs, boot: u64, memtable_bytes: usize) -> Applier {
     open_with(vfs, boot, memtable_bytes, &Limits { page_bytes: 400, ..Limits::default() })
@@ -158,7 +159,7 @@ fn same(found: &Outcome<Response>, expected: &Outcome<Response>) -> bool {
 fn check_reads(generator: &mut Generator, reader: &StateReader, context: &str) {
     let (oldest, revision) = (generator.model.oldest, generator.model.revision());
     for _ in 0..10 {
-        let span = revision + 1 - oldest;
+        let span = (revision + 1).since(oldest);
         let at = generator.rng.chance(2, 3).then(|| oldest + generator.rng.below(span));
         let key = generator.key();
         let request =
@@ -194,11 +195,11 @@ fn check_reads(generator: &mut Generator, reader: &StateReader, context: &str) {
     let expected =
         Err(Fault::FutureRevision { node: NODE, requested: revision + 1, current: revision });
     assert_eq!(get_at(revision + 1), expected, "{context}");
-    if oldest > 1 {
+    if oldest > Revision(1) {
         let expected = Err(Fault::Compacted { requested: oldest - 1, oldest });
         assert_eq!(get_at(oldest - 1), expected, "{context}");
         let everything = KeyRange { start: Bytes::new(), end: None };
-        for after in [1, 812, oldest - 20_000, oldest - 2] {
+        for after in [Revision(1), Revision(812), oldest - 20_000, oldest - 2] {
             let (ranges, wait_ms) = (vec![everything.clone()], 0);
             let found = reader.changes_until(
                 &WatchRequest { ranges, after, previous: false, wait_ms },
@@ -394,7 +395,7 @@ fn compacted_read_names_the_oldest_revision() {
         put(first),
         put(None),
         put(None),
-        write(None, WriteOperation::Compact { revision: 3 }),
+        write(None, WriteOperation::Compact { revision: Revision(3) }),
         put(first),
     ];
     let get = |reader: &StateReader, revision| {
@@ -406,18 +407,18 @@ fn compacted_read_names_the_oldest_revision() {
     };
     apply(&mut applier, &log, 1, 4).unwrap();
     let reader = applier.reader();
-    assert_eq!(reader.applied().oldest_revision, 1);
-    assert!(get(&reader, 1).is_ok(), "everything can be read");
+    assert_eq!(reader.applied().oldest_revision, Revision(1));
+    assert!(get(&reader, Revision(1)).is_ok(), "everything can be read");
     apply(&mut applier, &log, 5, 1).unwrap();
-    assert_eq!(reader.applied().oldest_revision, 3);
-    let refused = Err(Fault::Compacted { requested: 2, oldest: 3 });
-    assert_eq!(get(&reader, 2), refused, "below the floor");
-    assert!(get(&reader, 3).is_ok(), "at the floor");
+    assert_eq!(reader.applied().oldest_revision, Revision(3));
+    let refused = Err(Fault::Compacted { requested: Revision(2), oldest: Revision(3) });
+    assert_eq!(get(&reader, Revision(2)), refused, "below the floor");
+    assert!(get(&reader, Revision(3)).is_ok(), "at the floor");
 
     // Retry the first write, whose previous value has been compacted.
     let (_, response) = apply(&mut applier, &log, 6, 1).unwrap().remove(0);
-    assert_matches!(response, Err(Fault::ResponseLost { revision: 2, .. }));
-    assert_eq!(reader.applied().revision, 4, "the retry is not applied");
+    assert_matches!(response, Err(Fault::ResponseLost { revision: Revision(2), .. }));
+    assert_eq!(reader.applied().revision, Revision(4), "the retry is not applied");
 }
 
 #[test]
@@ -434,23 +435,28 @@ fn raised_revision_of_empty_store_is_flushed() {
     let changes = |reader: &StateReader| {
         let ranges = vec![KeyRange { start: Bytes::new(), end: None }];
         reader.changes_until(
-            &WatchRequest { ranges, after: 5, previous: false, wait_ms: 0 },
+            &WatchRequest { ranges, after: Revision(5), previous: false, wait_ms: 0 },
             None,
             None,
         )
     };
     let reader = applier.reader();
     assert!(changes(&reader).is_ok(), "a watch at a revision of the other store");
-    let responses = apply(&mut applier, &[raise(812), raise(812)], 1, 2).unwrap();
-    let compacted = Err(Fault::Compacted { requested: 5, oldest: 812 });
+    let responses =
+        apply(&mut applier, &[raise(Revision(812)), raise(Revision(812))], 1, 2).unwrap();
+    let compacted = Err(Fault::Compacted { requested: Revision(5), oldest: Revision(812) });
     assert_eq!(changes(&reader), compacted, "the watch fails instead of reporting no changes");
-    let refused = Response::Refused { revision: 812, current: None };
-    assert_eq!(responses[0].1, Ok(Response::Written { revision: 812, previous: None }));
+    let refused = Response::Refused { revision: Revision(812), current: None };
+    assert_eq!(responses[0].1, Ok(Response::Written { revision: Revision(812), previous: None }));
     assert_eq!(responses[1].1, Ok(refused), "it is not above the store's");
     applier.handle::<()>(ApplyJob::Flush);
     drop((applier, reader));
     let applied = open(&vfs, 2, 1 << 20).applied();
-    assert_eq!((applied.revision, applied.durable), (812, LogIndex(2)), "nothing is replayed");
+    assert_eq!(
+        (applied.revision, applied.durable),
+        (Revision(812), LogIndex(2)),
+        "nothing is replayed"
+    );
 }
 
 #[test]
@@ -459,31 +465,36 @@ fn transaction_response_survives_compaction_in_same_run() {
     let key = Bytes::from_static(b"k");
     let then = vec![
         TransactionOperation::Get { key: key.clone() },
-        TransactionOperation::Put { key: key.clone(), value: key, lease: 0, return_previous: true },
+        TransactionOperation::Put {
+            key: key.clone(),
+            value: key,
+            lease: LeaseId::NONE,
+            return_previous: true,
+        },
     ];
     let transaction = Transaction { then, ..Transaction::default() };
     let requests = [
         WriteOperation::Transaction(transaction.clone()),
         WriteOperation::Transaction(transaction),
-        WriteOperation::Compact { revision: 3 },
+        WriteOperation::Compact { revision: Revision(3) },
     ];
     let log = requests.map(|operation| Logged {
         stamp_ms: 0,
         request: Some(WriteRequest { tag: None, operation }),
     });
     let responses = apply(&mut applier, &log, 1, 3).unwrap();
-    assert_eq!(applier.reader().applied().oldest_revision, 3);
-    let Ok(Response::Transaction { revision: 3, result }) = &responses[1].1 else {
+    assert_eq!(applier.reader().applied().oldest_revision, Revision(3));
+    let Ok(Response::Transaction { revision: Revision(3), result }) = &responses[1].1 else {
         panic!("{responses:?}")
     };
-    assert_matches!(result.results[0], Response::Value { revision: 2, found: Some(_) });
+    assert_matches!(result.results[0], Response::Value { revision: Revision(2), found: Some(_) });
 }
 
 #[test]
 fn retried_grant_at_lease_limit_fails_again() {
     let mut applier = open(&MemVfs::new(1), 1, 1 << 20);
     for lease in 0..LEASES_MAX as u64 {
-        applier.leases.begin(1_000 + lease, 500, 0);
+        applier.leases.begin(LeaseId(1_000 + lease), 500, 0);
     }
     let grant = SessionTag { session: 1, sequence: 1, lowest_unacknowledged: 1 };
     let requests = [
@@ -507,7 +518,7 @@ fn an_import_keeps_revisions_versions_and_leases() {
     let item = |revision, version, lease| KeyValue {
         key: "a".into(),
         value: "v".into(),
-        create_revision: 5,
+        create_revision: Revision(5),
         mod_revision: revision,
         version,
         lease,
@@ -518,12 +529,13 @@ fn an_import_keeps_revisions_versions_and_leases() {
         Change { revision, key, now, previous: None }
     };
     let changes = vec![
-        change("a", 5, Some(item(5, 1, 0))),
-        change("b", 5, Some(item(5, 1, 3))),
-        change("a", 9, Some(item(9, 2, 7))),
-        change("b", 9, None),
+        change("a", Revision(5), Some(item(Revision(5), 1, LeaseId::NONE))),
+        change("b", Revision(5), Some(item(Revision(5), 1, LeaseId(3)))),
+        change("a", Revision(9), Some(item(Revision(9), 2, LeaseId(7)))),
+        change("b", Revision(9), None),
     ];
-    let import = Import { after: 1, changes, revision: 12, oldest: 4 };
+    let import =
+        Import { after: Revision(1), changes, revision: Revision(12), oldest: Revision(4) };
     let put = WriteOperation::Put {
         key: "c".into(),
         value: Bytes::new(),
@@ -531,11 +543,11 @@ fn an_import_keeps_revisions_versions_and_leases() {
         return_previous: false,
     };
     let log = [
-        WriteOperation::GrantLeaseAs { lease: 7, ttl_ms: 500 },
+        WriteOperation::GrantLeaseAs { lease: LeaseId(7), ttl_ms: 500 },
         WriteOperation::Import(import.clone()),
         WriteOperation::Import(import),
         put,
-        WriteOperation::RevokeLease { lease: 7 },
+        WriteOperation::RevokeLease { lease: LeaseId(7) },
     ];
     let log = log.map(|operation| Logged {
         stamp_ms: 0,
@@ -544,15 +556,15 @@ fn an_import_keeps_revisions_versions_and_leases() {
     let responses = apply(&mut applier, &log, 1, 4).unwrap();
     let responses: Vec<Outcome<Response>> =
         responses.into_iter().map(|(_index, response)| response).collect();
-    assert_eq!(responses[1], Ok(Response::Written { revision: 12, previous: None }));
+    assert_eq!(responses[1], Ok(Response::Written { revision: Revision(12), previous: None }));
     assert_eq!(
         responses[2],
-        Ok(Response::Refused { revision: 12, current: None }),
+        Ok(Response::Refused { revision: Revision(12), current: None }),
         "the import is not applied twice"
     );
     assert_eq!(
         responses[3],
-        Ok(Response::Written { revision: 13, previous: None }),
+        Ok(Response::Written { revision: Revision(13), previous: None }),
         "revisions continue after the import"
     );
 
@@ -562,12 +574,15 @@ fn an_import_keeps_revisions_versions_and_leases() {
         reader.get(&GetRequest { key: key.into(), revision, consistency })
     };
     let value = |revision, found| Ok(Response::Value { revision, found });
-    assert_eq!(get("a", Some(8)), value(8, Some(item(5, 1, 0))));
-    assert_eq!(get("a", None), value(13, Some(item(9, 2, 7))));
-    assert_eq!(get("b", Some(9)), value(9, None));
-    assert_matches!(get("a", Some(3)), Err(Fault::Compacted { oldest: 4, .. }));
+    assert_eq!(
+        get("a", Some(Revision(8))),
+        value(Revision(8), Some(item(Revision(5), 1, LeaseId::NONE)))
+    );
+    assert_eq!(get("a", None), value(Revision(13), Some(item(Revision(9), 2, LeaseId(7)))));
+    assert_eq!(get("b", Some(Revision(9))), value(Revision(9), None));
+    assert_matches!(get("a", Some(Revision(3))), Err(Fault::Compacted { oldest: Revision(4), .. }));
 
     let revoked = apply(&mut applier, &log, 5, 1).unwrap();
-    let expected = Response::Deleted { revision: 14, count: 1, previous: None };
+    let expected = Response::Deleted { revision: Revision(14), count: 1, previous: None };
     assert_eq!(revoked[0].1, Ok(expected), "the key is attached to its lease");
 }

@@ -1,5 +1,7 @@
 //! A reference model of the state machine, which keeps everything in maps.
 
+use kv_types::{LeaseId, Revision};
+
 use super::*;
 
 #[derive(Clone, Default)]
@@ -14,9 +16,9 @@ pub(super) struct ModelSession {
 pub(super) struct Model {
     /// The whole store at each revision, from `oldest` on.
     pub(super) history: Vec<BTreeMap<Bytes, KeyValue>>,
-    pub(super) oldest: u64,
+    pub(super) oldest: Revision,
     pub(super) sessions: BTreeMap<u64, ModelSession>,
-    pub(super) leases: BTreeSet<u64>,
+    pub(super) leases: BTreeSet<LeaseId>,
     pub(super) time_ms: u64,
 }
 
@@ -24,14 +26,14 @@ impl Model {
     pub(super) fn new() -> Self {
         Self {
             history: vec![BTreeMap::new()],
-            oldest: 1,
+            oldest: Revision(1),
             sessions: BTreeMap::new(),
             leases: BTreeSet::new(),
             time_ms: 0,
         }
     }
 
-    pub(super) fn revision(&self) -> u64 {
+    pub(super) fn revision(&self) -> Revision {
         self.oldest + self.history.len() as u64 - 1
     }
 
@@ -39,8 +41,8 @@ impl Model {
         self.history.last().unwrap()
     }
 
-    pub(super) fn at(&self, revision: u64) -> &BTreeMap<Bytes, KeyValue> {
-        &self.history[usize::try_from(revision - self.oldest).unwrap()]
+    pub(super) fn at(&self, revision: Revision) -> &BTreeMap<Bytes, KeyValue> {
+        &self.history[usize::try_from(revision.since(self.oldest)).unwrap()]
     }
 
     pub(super) fn apply(&mut self, index: u64, logged: &Logged) -> Outcome<Response> {
@@ -93,7 +95,7 @@ impl Model {
                     create_revision: old.as_ref().map_or(revision, |old| old.create_revision),
                     mod_revision: revision,
                     version: old.as_ref().map_or(0, |old| old.version) + 1,
-                    lease: 0,
+                    lease: LeaseId::NONE,
                 };
                 next.insert(key.clone(), new);
                 self.history.push(next);
@@ -107,10 +109,10 @@ impl Model {
                 }
                 let kept = old.as_ref();
                 let lease = match update.keep_lease {
-                    true => kept.map_or(0, |old| old.lease),
+                    true => kept.map_or(LeaseId::NONE, |old| old.lease),
                     false => update.lease,
                 };
-                if lease > 0 && !self.leases.contains(&lease) {
+                if lease != LeaseId::NONE && !self.leases.contains(&lease) {
                     return Err(Fault::LeaseNotFound { lease });
                 }
                 let value = match kept {
@@ -152,8 +154,8 @@ impl Model {
             }
             WriteOperation::Transaction(transaction) => return self.transact(transaction),
             WriteOperation::GrantLease { ttl_ms } => {
-                self.leases.insert(index);
-                Response::Lease { lease: index, ttl_ms: *ttl_ms }
+                self.leases.insert(LeaseId(index));
+                Response::Lease { lease: LeaseId(index), ttl_ms: *ttl_ms }
             }
             WriteOperation::RevokeLease { lease } => {
                 if !self.leases.remove(lease) {
@@ -221,7 +223,7 @@ impl Model {
         &self,
         transaction: &OrderedTransaction,
         next: &mut BTreeMap<Bytes, KeyValue>,
-        revision: &mut u64,
+        revision: &mut Revision,
     ) -> Result<TransactionResult, Box<Outcome<Response>>> {
         let own = self.revision() + 1;
         let succeeded = transaction.when.iter().all(|compare| compares(compare, self.now()));
@@ -231,7 +233,7 @@ impl Model {
             results.push(match operation {
                 OrderedOperation::Put(update) => {
                     let lease = update.lease;
-                    if lease > 0 && !self.leases.contains(&lease) {
+                    if lease != LeaseId::NONE && !self.leases.contains(&lease) {
                         return Err(Box::new(Err(Fault::LeaseNotFound { lease })));
                     }
                     let old = next.get(&update.key).cloned();
@@ -289,7 +291,7 @@ impl Model {
         &self,
         transaction: &Transaction,
         before: &BTreeMap<Bytes, KeyValue>,
-        revision: u64,
+        revision: Revision,
         outcome: &mut Transacted,
     ) -> TransactionResult {
         let succeeded = transaction.when.iter().all(|compare| compares(compare, before));
@@ -298,7 +300,7 @@ impl Model {
         for operation in operations {
             results.push(match operation {
                 TransactionOperation::Put { key, value, lease, return_previous } => {
-                    if *lease > 0 && !self.leases.contains(lease) {
+                    if *lease != LeaseId::NONE && !self.leases.contains(lease) {
                         outcome.missing.get_or_insert(*lease);
                     }
                     let old = before.get(key).cloned();
@@ -408,7 +410,7 @@ fn compares(compare: &Compare, before: &BTreeMap<Bytes, KeyValue>) -> bool {
     }
 }
 
-fn read_of(read: &OrderedRead, state: &BTreeMap<Bytes, KeyValue>, revision: u64) -> Response {
+fn read_of(read: &OrderedRead, state: &BTreeMap<Bytes, KeyValue>, revision: Revision) -> Response {
     let inside = state.values().filter(|item| contains(&read.range, &item.key)).cloned();
     let mut items: Vec<KeyValue> = inside.collect();
     let limit = read.limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap());
@@ -431,7 +433,7 @@ pub(super) struct Transacted {
     pub(super) next: BTreeMap<Bytes, KeyValue>,
     pub(super) writes: bool,
     /// A lease that does not exist.
-    pub(super) missing: Option<u64>,
+    pub(super) missing: Option<LeaseId>,
 }
 
 pub(super) fn satisfies(check: &Check, item: Option<&KeyValue>) -> bool {
@@ -444,12 +446,14 @@ pub(super) fn satisfies(check: &Check, item: Option<&KeyValue>) -> bool {
         }
         Check::Version(relation, other) => relation.holds(&number(|item| item.version), other),
         Check::CreateRevision(relation, other) => {
-            relation.holds(&number(|item| item.create_revision), other)
+            relation.holds(&Revision(number(|item| item.create_revision.0)), other)
         }
         Check::ModRevision(relation, other) => {
-            relation.holds(&number(|item| item.mod_revision), other)
+            relation.holds(&Revision(number(|item| item.mod_revision.0)), other)
         }
-        Check::Lease(relation, other) => relation.holds(&number(|item| item.lease), other),
+        Check::Lease(relation, other) => {
+            relation.holds(&LeaseId(number(|item| item.lease.0)), other)
+        }
     }
 }
 

@@ -10,7 +10,7 @@ const LOG: &[u8] = include_bytes!("../../tests/data/log-0.3.0.txt.zst");
 type State = (u64, u64, u64);
 
 const fn state(applied: &Applied) -> State {
-    (applied.index.0, applied.state_hash, applied.revision)
+    (applied.index.0, applied.state_hash, applied.revision.0)
 }
 
 fn open() -> Applier {

@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use kv_types::{AccessChange, AdminResponse, Secret, WireStamp};
+use kv_types::{AccessChange, AdminResponse, Revision, Secret, WireStamp};
 
 use super::log::{Log, put, write};
 use super::*;
@@ -13,7 +13,7 @@ use crate::{
 
 const NOON: u64 = 1_772_366_400_000;
 
-fn stamp(reader: &StateReader, revision: u64, key: &'static str) -> (u64, String) {
+fn stamp(reader: &StateReader, revision: Revision, key: &'static str) -> (u64, String) {
     let Ok(Response::Admin(AdminResponse::Stamps(mut stamps))) =
         reader.stamps(&[(revision, key.into())])
     else {
@@ -23,7 +23,7 @@ fn stamp(reader: &StateReader, revision: u64, key: &'static str) -> (u64, String
     (unix_ms, user)
 }
 
-fn revision_at(reader: &StateReader, unix_ms: u64) -> Option<u64> {
+fn revision_at(reader: &StateReader, unix_ms: u64) -> Option<Revision> {
     let Ok(Response::Admin(AdminResponse::RevisionAt { revision, .. })) =
         reader.revision_at(unix_ms)
     else {
@@ -58,21 +58,30 @@ fn every_revision_in_the_history_has_its_time_and_author() {
                 log = log.restart(revision);
             }
         }
-        log.push(stamp_ms, &command::compact(200));
+        log.push(stamp_ms, &command::compact(Revision(200)));
         let reader = log.apply();
         for (revision, found) in &expected {
             let found = if *revision < 200 { (0, String::new()) } else { found.clone() };
-            assert_eq!(stamp(&reader, *revision, "k"), found, "revision {revision}, seed {seed}");
+            assert_eq!(
+                stamp(&reader, Revision(*revision), "k"),
+                found,
+                "revision {revision}, seed {seed}"
+            );
         }
         for time in NOON - 1..NOON + stamp_ms + 2 {
             let found =
                 expected.iter().rfind(|(_, it)| it.0 <= time).map(|(revision, _)| *revision);
-            assert_eq!(revision_at(&reader, time), found.filter(|it| *it >= 200), "seed {seed}");
+            assert_eq!(
+                revision_at(&reader, time),
+                found.filter(|it| *it >= 200).map(Revision),
+                "seed {seed}"
+            );
         }
         let view = reader.engine().view();
-        let mut rows = view.iter(META, Bound::Included(&row_key(0)), Bound::Unbounded).unwrap();
+        let mut rows =
+            view.iter(META, Bound::Included(&row_key(Revision::ZERO)), Bound::Unbounded).unwrap();
         assert!(
-            rows.seek_to_first().unwrap() && rows.key() == row_key(200),
+            rows.seek_to_first().unwrap() && rows.key() == row_key(Revision(200)),
             "older rows are deleted"
         );
     }
@@ -88,7 +97,7 @@ fn author_is_disclosed_only_for_a_key_that_the_revision_changed() {
         log.push(0, &sign(&command));
     }
     let reader = log.apply();
-    let users = |key| [2, 3, 4, 5, 6].map(|revision| stamp(&reader, revision, key).1);
+    let users = |key| [2, 3, 4, 5, 6].map(|revision| stamp(&reader, Revision(revision), key).1);
     assert_eq!(users("mine"), ["al", "", "al", "", ""]);
     assert_eq!(users(""), ["al", "al", "al", "al", ""]);
 }
@@ -99,15 +108,21 @@ fn older_and_imported_revisions_have_no_time() {
     log.push(0, &put("k"));
     assert_eq!(revision_at(&log.apply(), NOON), None, "no clock has been logged");
     log.push(10, &command::set_clock(NOON));
-    assert_eq!(revision_at(&log.apply(), NOON), Some(2));
-    let import = Import { after: 2, changes: Vec::new(), revision: 1 << 40, oldest: 1 };
+    assert_eq!(revision_at(&log.apply(), NOON), Some(Revision(2)));
+    let import = Import {
+        after: Revision(2),
+        changes: Vec::new(),
+        revision: Revision(1 << 40),
+        oldest: Revision(1),
+    };
     log.push(20, &write(WriteOperation::Import(import)));
     log.push(30, &put("k"));
     let reader = log.apply();
-    let times = [2, 3, 1 << 30, 1 << 40, (1 << 40) + 1].map(|it| stamp(&reader, it, "").0);
+    let times =
+        [2, 3, 1 << 30, 1 << 40, (1 << 40) + 1].map(|it| stamp(&reader, Revision(it), "").0);
     assert_eq!(times, [0, 0, 0, 0, NOON + 20]);
     let revisions = [NOON - 1, NOON, NOON + 10, NOON + 20].map(|it| revision_at(&reader, it));
-    assert_eq!(revisions, [None, None, Some(1 << 40), Some((1 << 40) + 1)]);
+    assert_eq!(revisions, [None, None, Some(Revision(1 << 40)), Some(Revision((1 << 40) + 1))]);
 }
 
 #[test]
@@ -119,14 +134,14 @@ fn time_stands_still_for_a_skew_and_restarts_after_a_correction() {
         log.push(0, &put("k"));
     }
     let reader = log.apply();
-    assert_eq!([2, 3, 4].map(|it| stamp(&reader, it, "").0), [NOON, NOON, NOON + YEAR]);
-    assert_eq!(revision_at(&reader, NOON - YEAR), Some(1), "the store was empty");
+    assert_eq!([2, 3, 4].map(|it| stamp(&reader, Revision(it), "").0), [NOON, NOON, NOON + YEAR]);
+    assert_eq!(revision_at(&reader, NOON - YEAR), Some(Revision(1)), "the store was empty");
     log.push(0, &command::record_backup(NOON + YEAR));
     log.push(0, &command::set_clock(NOON + 9));
     log.push(0, &put("k"));
     log.push(0, &command::record_backup(NOON + 2 * YEAR));
     let reader = log.apply();
-    assert_eq!(stamp(&reader, 5, "").0, NOON + 9);
-    assert_eq!([8, 9].map(|ms| revision_at(&reader, NOON + ms)), [None, Some(5)]);
+    assert_eq!(stamp(&reader, Revision(5), "").0, NOON + 9);
+    assert_eq!([8, 9].map(|ms| revision_at(&reader, NOON + ms)), [None, Some(Revision(5))]);
     assert_eq!(reader.applied().backup_unix_ms, NOON + 9, "no backup is newer than the clock");
 }

@@ -48,10 +48,10 @@ fn missing_history_is_reported_as_an_applied_write() {
             return_previous: true,
         })
     };
-    let log = [put(), put(), write(WriteOperation::Compact { revision: 3 })];
+    let log = [put(), put(), write(WriteOperation::Compact { revision: Revision(3) })];
     let responses = apply(&mut applier, &log, 1, 3).unwrap();
     let withheld = withhold(NODE, responses[1].1.as_ref().unwrap()).unwrap();
     let (reader, command) = (applier.reader(), command::encode(log[1].request.as_ref().unwrap()));
     let error = rebuild(withheld, command, &reader, None).unwrap_err();
-    assert_matches!(error, Fault::ResponseLost { revision: 3, .. }, "{error}");
+    assert_matches!(error, Fault::ResponseLost { revision: Revision(3), .. }, "{error}");
 }

@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 
 use bytes::Bytes;
-use kv_types::{Check, Compare, CompareKeys, KeyRange};
+use kv_types::{Check, Compare, CompareKeys, KeyRange, Revision};
 use lsm_store::{Error, FillCache, Iter, IterOptions, LazyIter, LazyValue, Run, View};
 
 use crate::{
@@ -152,7 +152,12 @@ impl<'a> Scanned<'a> {
             false => Bytes::new(),
         };
         let (header, mod_revision) = (self.header, self.iter.sequence().0);
-        Ok(Row { header, mod_revision, value, value_len: Some(self.value_len) })
+        Ok(Row {
+            header,
+            mod_revision: Revision(mod_revision),
+            value,
+            value_len: Some(self.value_len),
+        })
     }
 }
 
@@ -226,20 +231,21 @@ pub(crate) const fn reads_value(check: &Check) -> bool {
 }
 
 pub(crate) fn satisfies(check: &Check, row: Option<&Row>) -> bool {
-    let number = |of: fn(&Row) -> u64| row.map_or(0, of);
     match check {
         Check::Exists => row.is_some(),
         Check::Absent => row.is_none(),
         Check::Value(relation, value) => row.is_some_and(|row| relation.holds(&row.value, value)),
         Check::Version(relation, version) => {
-            relation.holds(&number(|row| row.header.version), version)
+            relation.holds(&row.map_or_default(|row| row.header.version), version)
         }
         Check::CreateRevision(relation, revision) => {
-            relation.holds(&number(|row| row.header.create_revision), revision)
+            relation.holds(&row.map_or_default(|row| row.header.create_revision), revision)
         }
         Check::ModRevision(relation, revision) => {
-            relation.holds(&number(|row| row.mod_revision), revision)
+            relation.holds(&row.map_or_default(|row| row.mod_revision), revision)
         }
-        Check::Lease(relation, lease) => relation.holds(&number(|row| row.header.lease), lease),
+        Check::Lease(relation, lease) => {
+            relation.holds(&row.map_or_default(|row| row.header.lease), lease)
+        }
     }
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kv_types::{KeyRange, KeyValue, Projection, Response, Threshold};
+use kv_types::{KeyRange, KeyValue, Projection, Response, Revision, Threshold};
 
 use crate::{
     apply_error::ApplyError,
@@ -81,9 +81,9 @@ pub(crate) enum AbortReason {
 #[derive(Debug)]
 pub(crate) struct WriteSet<'a> {
     /// The store's revision as the next operation sees it.
-    pub(crate) revision: u64,
+    pub(crate) revision: Revision,
     /// The revision of the transaction, if it writes.
-    write_revision: u64,
+    write_revision: Revision,
     pub(crate) keys: BTreeMap<&'a Bytes, KeyWrite>,
     deleted_ranges: RangeSet,
     /// In the order of the operations.
@@ -96,7 +96,7 @@ pub(crate) struct WriteSet<'a> {
 
 impl<'a> WriteSet<'a> {
     /// Creates an empty set on top of a store at `revision`.
-    pub(crate) fn new(revision: u64) -> Self {
+    pub(crate) fn new(revision: Revision) -> Self {
         Self {
             revision,
             write_revision: revision + 1,
@@ -113,7 +113,7 @@ impl<'a> WriteSet<'a> {
         self.revision = self.write_revision;
     }
 
-    pub(crate) const fn has_written(&self) -> bool {
+    pub(crate) fn has_written(&self) -> bool {
         self.revision == self.write_revision
     }
 

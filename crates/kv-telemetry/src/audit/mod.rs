@@ -114,6 +114,7 @@ mod tests {
         audit::{AuditOutcome, WriteSummary},
         command::Origin,
     };
+    use kv_types::Revision;
     use serde_json::{Value, json};
     use tokio::time::Instant;
 
@@ -131,7 +132,7 @@ mod tests {
                 address: "10.0.0.1".to_owned(),
             }),
             action: Action::Write(summary),
-            revision: Some(7),
+            revision: Some(Revision(7)),
             outcome: AuditOutcome::Applied,
         }
     }

@@ -2,8 +2,8 @@
 
 use kv_state::audit::{Action, AppliedCommand, AuditOutcome, WriteSummary};
 use kv_types::{
-    AccessChange, AdminRequest, BackupRequest, KeyRange, MemberChange, Permission, Request,
-    WriteOperation, units::show_utc,
+    AccessChange, AdminRequest, BackupRequest, KeyRange, LeaseId, MemberChange, Permission,
+    Request, WriteOperation, units::show_utc,
 };
 use serde_json::{Map, Value, json};
 
@@ -99,7 +99,8 @@ impl Record {
 
     /// Describes a write by the action that it has when it is applied, unless that is also its label in the metrics.
     fn denied_write(operation: &WriteOperation) -> Option<Self> {
-        let of_lease = |action, lease: &u64| Self::action(action).with("lease", lease.to_string());
+        let of_lease =
+            |action, lease: &LeaseId| Self::action(action).with("lease", lease.to_string());
         Some(match operation {
             WriteOperation::RegisterSession => Self::action("register_session"),
             WriteOperation::GrantLease { .. } => Self::action("grant_lease"),
@@ -135,7 +136,7 @@ impl Record {
             AuditOutcome::Rejected(reason) => reason,
         };
         let mut record = record.with("index", index).with("user", user).with("outcome", outcome);
-        record.0.extend(revision.map(|revision| ("revision".to_owned(), revision.into())));
+        record.0.extend(revision.map(|revision| ("revision".to_owned(), revision.0.into())));
         match origin {
             Some(origin) => record.with("from", origin.address).with("protocol", origin.protocol),
             None => record.with("from", "the log"),

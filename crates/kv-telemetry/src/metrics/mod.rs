@@ -465,7 +465,11 @@ mod tests {
         assert_eq!(found, expected);
         let timed: Vec<Operation> = requests.durations().map(|(operation, _)| operation).collect();
         assert_eq!(timed, [Operation::Put, Operation::Admin], "watches wait on purpose");
-        requests.record(Operation::Put, Some(&Fault::NoLeader { node: 1 }), Duration::ZERO);
+        requests.record(
+            Operation::Put,
+            Some(&Fault::NoLeader { node: NodeId::new(1).unwrap() }),
+            Duration::ZERO,
+        );
         assert_eq!((requests.reads_and_writes(), requests.failed_writes()), ((0, 2), 1));
     }
 

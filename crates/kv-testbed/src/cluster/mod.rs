@@ -13,7 +13,7 @@ use std::{
 
 use etcd_wire::client::Channel;
 use futures::{FutureExt as _, future::join_all};
-use kv_client::{Client, ClientBuilder};
+use kv_client::{Client, ClientBuilder, Revision};
 use kv_net::{Connector, Io, tls::TlsConnector};
 use kv_node::parts::NodeParts;
 use kv_runtime::simulation::Process;
@@ -220,7 +220,7 @@ impl Cluster {
             is_next_release,
         )
         .await;
-        assert_eq!(node.parts.local.node(), id, "the node has discovered another id");
+        assert_eq!(node.parts.local.node().get(), id, "the node has discovered another id");
         self.exits.borrow_mut().push(node.exit.clone());
         node
     }
@@ -360,7 +360,7 @@ impl Cluster {
     }
 
     /// Waits until all running nodes have the same state, and returns its revision.
-    pub async fn converged(&self) -> u64 {
+    pub async fn converged(&self) -> Revision {
         let states = || {
             let applied = self.ids().into_iter().map(|id| self.parts(id).state.applied());
             BTreeSet::from_iter(applied.map(|it| (it.revision, it.index, it.state_hash)))

@@ -70,7 +70,8 @@ async fn probe(world: &World<'_>, node: u64) -> Result<(), CallError> {
     let grant = LeaseGrantRequest { ttl: 20, id: 0 };
     let LeaseGrantResponse { id, .. } = etcd.call(GRANT, &grant).await?;
     let put = PutRequest { key: PROBE.into(), lease: id, ..PutRequest::default() };
-    let start_revision = revision(etcd.call::<PutResponse>(PUT, &put).await?.header).cast_signed();
+    let start_revision =
+        revision(etcd.call::<PutResponse>(PUT, &put).await?.header).0.cast_signed();
     let get = RangeRequest { key: PROBE.into(), ..RangeRequest::default() };
     let found = etcd.call::<RangeResponse>(RANGE, &get).await?.kvs;
     let create = WatchCreateRequest { key: PROBE.into(), start_revision, ..Default::default() };

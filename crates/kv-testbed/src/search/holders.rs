@@ -7,7 +7,7 @@ use std::{
 };
 
 use etcd_wire::messages::{LockRequest, LockResponse};
-use kv_client::{Client, LockGuard};
+use kv_client::{Client, LeaseId, LockGuard};
 use tokio::time::{sleep, timeout};
 
 use super::{etcd::Etcd, leases::renew_through_etcd, locks::LOCK, world::World};
@@ -25,7 +25,7 @@ pub(super) struct Holders<'a> {
     world: &'a World<'a>,
     kv: Client,
     /// The session of etcd's client, which outlasts its locks.
-    lease: u64,
+    lease: LeaseId,
     /// Its connection to each node.
     connections: BTreeMap<u64, Etcd<'a>>,
     is_taken: Cell<bool>,
@@ -56,7 +56,7 @@ impl<'a> Holders<'a> {
     pub(super) async fn change_locks(&self, node: u64) {
         let kv = self.world.root_of(&[node]).with_timeout(ATTEMPT);
         let take = async {
-            let request = LockRequest { name: TAKEN.into(), lease: self.lease.cast_signed() };
+            let request = LockRequest { name: TAKEN.into(), lease: self.lease.0.cast_signed() };
             self.connections.get(&node)?.call::<LockResponse>(LOCK, &request).await.ok()
         };
         let (taken, released, guard) = tokio::join!(
@@ -92,7 +92,7 @@ impl<'a> Holders<'a> {
         if self.is_taken.get() && matches!(taken, Ok(Ok(_))) {
             let is_renewed = eventually(async || {
                 let etcd = Etcd::connect(self.world).await.ok_or("no connection".to_owned())?;
-                renew_through_etcd(&etcd, self.lease.cast_signed())
+                renew_through_etcd(&etcd, self.lease.0.cast_signed())
                     .await
                     .map_err(|it| it.to_string())
             });

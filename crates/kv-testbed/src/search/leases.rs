@@ -8,7 +8,7 @@ use etcd_wire::{
 };
 use futures::{StreamExt as _, stream};
 use kv_client::{Client, ErrorKind};
-use kv_types::{Consistency, GetRequest, Response};
+use kv_types::{Consistency, GetRequest, LeaseId, Response};
 use tokio::time::{Instant, sleep_until};
 
 use super::{
@@ -89,7 +89,7 @@ pub(super) async fn keep(world: &World<'_>) {
 async fn attach_key<'a>(
     world: &'a World<'_>,
     kv: &Client,
-    lease: u64,
+    lease: LeaseId,
 ) -> kv_client::Result<impl Fn() -> bool + 'a> {
     let key = format!("leased/{lease}");
     let revision = kv.put(&key, "").lease_id(lease).await?.revision;
@@ -104,11 +104,11 @@ async fn attach_key<'a>(
 }
 
 /// Returns whether the lease exists.
-async fn renew(world: &World<'_>, kv: &Client, lease: u64) -> kv_client::Result<bool> {
+async fn renew(world: &World<'_>, kv: &Client, lease: LeaseId) -> kv_client::Result<bool> {
     if random().chance(500)
         && let Some(etcd) = Etcd::connect(world).await
     {
-        match renew_through_etcd(&etcd, lease.cast_signed()).await {
+        match renew_through_etcd(&etcd, lease.0.cast_signed()).await {
             Ok(exists) => return Ok(exists),
             Err(error) => etcd.wait_failed("a stream of renewals", error),
         }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kv_state::{DATA, StateReader};
-use kv_types::{Change, Consistency, GetRequest, KeyRange, KeyValue, Response};
+use kv_types::{Change, Consistency, GetRequest, KeyRange, KeyValue, Response, Revision};
 
 /// The prefix of the workload's keys.
 pub(super) const PREFIX: &str = "w/";
@@ -20,9 +20,9 @@ pub(super) fn key(number: u64) -> Bytes {
 
 #[derive(Default)]
 pub(super) struct Ledger {
-    pub(super) revision: u64,
+    pub(super) revision: Revision,
     /// The highest compaction revision of any node.
-    pub(super) compacted: u64,
+    pub(super) compacted: Revision,
     /// The limit on the size of the keys and values.
     pub(super) bytes_max: Option<u64>,
     keys: BTreeMap<Bytes, KeyValue>,
@@ -34,9 +34,9 @@ pub(super) struct Ledger {
 #[derive(Debug)]
 pub(super) struct Listing {
     pub(super) range: KeyRange,
-    pub(super) revision: u64,
+    pub(super) revision: Revision,
     /// Each key with its value and the revision of its last change.
-    pub(super) items: Vec<(Bytes, Bytes, u64)>,
+    pub(super) items: Vec<(Bytes, Bytes, Revision)>,
     pub(super) has_more: bool,
     /// The number of all keys in the range.
     pub(super) count: Option<u64>,
@@ -48,12 +48,12 @@ pub(super) struct Observed {
     pub(super) range: KeyRange,
     pub(super) has_previous: bool,
     pub(super) filter: Option<Filter>,
-    pub(super) after: u64,
+    pub(super) after: Revision,
     /// The watch has been told that it has everything up to this revision.
-    pub(super) position: u64,
+    pub(super) position: Revision,
     changes: Vec<Change>,
     /// The revisions that may lack their previous values, because they were compacted before they arrived.
-    compacted: BTreeSet<u64>,
+    compacted: BTreeSet<Revision>,
 }
 
 /// The kind of change that a watch leaves out, numbered as in etcd's API.
@@ -64,7 +64,7 @@ pub(super) enum Filter {
 }
 
 impl Observed {
-    pub(super) const fn new(range: KeyRange, has_previous: bool, after: u64) -> Self {
+    pub(super) const fn new(range: KeyRange, has_previous: bool, after: Revision) -> Self {
         Self {
             range,
             has_previous,
@@ -77,7 +77,7 @@ impl Observed {
     }
 
     /// Records the changes of one or more whole revisions.
-    pub(super) fn on_changes(&mut self, mut changes: Vec<Change>, compacted: u64) {
+    pub(super) fn on_changes(&mut self, mut changes: Vec<Change>, compacted: Revision) {
         let revisions = Vec::from_iter(changes.iter().map(|change| change.revision));
         assert!(
             revisions.is_sorted() && revisions[0] > self.position,
@@ -90,7 +90,7 @@ impl Observed {
         self.changes.append(&mut changes);
     }
 
-    pub(super) fn on_progress(&mut self, revision: u64) {
+    pub(super) fn on_progress(&mut self, revision: Revision) {
         assert!(
             self.changes.last().is_none_or(|it| it.revision <= revision),
             "progress to revision {revision} follows a later event"
@@ -105,8 +105,8 @@ impl Ledger {
         let applied = state.applied();
         // After a power loss, only the engine may know of the last compaction, until that is applied again.
         self.compacted =
-            self.compacted.max(applied.oldest_revision).max(state.engine().floor(DATA).0);
-        for revision in self.revision + 1..=applied.revision {
+            self.compacted.max(applied.oldest_revision).max(Revision(state.engine().floor(DATA).0));
+        for revision in (self.revision.0 + 1..=applied.revision.0).map(Revision) {
             let read = |key: Bytes| {
                 let request = GetRequest {
                     key,
@@ -159,7 +159,7 @@ impl Ledger {
         );
         let is_due = |it: &&Change| {
             let left_out_by = if it.now.is_some() { Filter::NoPut } else { Filter::NoDelete };
-            (after + 1..=*position).contains(&it.revision)
+            (*after + 1..=*position).contains(&it.revision)
                 && range.contains(&it.key)
                 && watch.filter != Some(left_out_by)
         };
@@ -191,18 +191,22 @@ mod tests {
 
     #[test]
     fn only_the_exact_changes_pass() {
-        let change =
-            |revision: &u64| Change { revision: *revision, key: key(0), now: None, previous: None };
+        let change = |revision: &u64| Change {
+            revision: Revision(*revision),
+            key: key(0),
+            now: None,
+            previous: None,
+        };
         let passes = |revisions: &[u64], progress| {
             let run = || {
                 let ledger = Ledger {
-                    revision: 9,
+                    revision: Revision(9),
                     changes: [2, 4, 6].iter().map(change).collect(),
                     ..Ledger::default()
                 };
-                let mut watch = Observed::new(KeyRange::prefix(PREFIX), false, 1);
-                watch.on_changes(revisions.iter().map(change).collect(), 0);
-                watch.on_progress(progress);
+                let mut watch = Observed::new(KeyRange::prefix(PREFIX), false, Revision(1));
+                watch.on_changes(revisions.iter().map(change).collect(), Revision::ZERO);
+                watch.on_progress(Revision(progress));
                 ledger.check(&watch);
             };
             catch_unwind(run).is_ok()

@@ -8,7 +8,7 @@ use kv_client::{
     Client, Consistency, ErrorKind, Result,
     typed::{Cache, Codec},
 };
-use kv_types::{KeyRange, KeyValue};
+use kv_types::{KeyRange, KeyValue, Revision};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -41,14 +41,19 @@ struct Lister<'a> {
     world: &'a World<'a>,
     kv: Client,
     /// The highest revision of a page that `kv` has returned.
-    session: u64,
+    session: Revision,
     cache: Option<Cache<String>>,
     listings: Vec<Listing>,
 }
 
 pub(super) async fn list(world: &World<'_>) -> Vec<Listing> {
-    let mut lister =
-        Lister { world, kv: world.client(), session: 0, cache: None, listings: Vec::new() };
+    let mut lister = Lister {
+        world,
+        kv: world.client(),
+        session: Revision::ZERO,
+        cache: None,
+        listings: Vec::new(),
+    };
     while world.is_busy_after(PAUSE).await {
         let result = match random().below(4) {
             0 => lister.pages().await,
@@ -74,13 +79,13 @@ fn rest(listing: &Listing) -> KeyRange {
     KeyRange { start: [last, &[0][..]].concat().into(), ..all_keys() }
 }
 
-fn item(found: KeyValue) -> (Bytes, Bytes, u64) {
+fn item(found: KeyValue) -> (Bytes, Bytes, Revision) {
     (found.key, found.value, found.mod_revision)
 }
 
 impl Lister<'_> {
     /// Draws a consistency level, and returns the oldest revision that it permits.
-    fn consistency(&self) -> (Consistency, u64) {
+    fn consistency(&self) -> (Consistency, Revision) {
         let newest = self.world.acknowledged(Duration::ZERO);
         *random().pick(&[
             (Consistency::Linearizable, newest),
@@ -90,7 +95,7 @@ impl Lister<'_> {
         ])
     }
 
-    fn record(&mut self, event: &'static str, oldest: u64, listing: Listing) {
+    fn record(&mut self, event: &'static str, oldest: Revision, listing: Listing) {
         assert!(listing.revision >= oldest, "{listing:?} is older than revision {oldest}");
         self.world.count(event);
         self.listings.push(listing);
@@ -147,7 +152,7 @@ impl Lister<'_> {
         };
         let (oldest, snapshot) = match random().chance(500) {
             true => (self.world.acknowledged(Duration::ZERO), cache.sync().await?),
-            false => (0, cache.snapshot()),
+            false => (Revision::ZERO, cache.snapshot()),
         };
         let items = snapshot.iter().map(|it| {
             ([&prefix[..], &it.key].concat().into(), it.value.clone().into(), it.revision)
@@ -176,7 +181,7 @@ impl Lister<'_> {
                 Ok(page) => page,
                 Err(error)
                     if error.message == COMPACTED
-                        && pinned.is_some_and(|it| self.is_compacted(it)) =>
+                        && pinned.is_some_and(|it| self.is_compacted(Revision(it))) =>
                 {
                     return;
                 }
@@ -184,7 +189,7 @@ impl Lister<'_> {
             };
             let listing = Listing {
                 range,
-                revision: *pinned.get_or_insert(revision(page.header)),
+                revision: Revision(*pinned.get_or_insert(revision(page.header).0)),
                 items: page.kvs.into_iter().map(Into::into).map(item).collect(),
                 has_more: page.more,
                 count: Some(page.count.cast_unsigned()),
@@ -194,7 +199,7 @@ impl Lister<'_> {
         }
     }
 
-    fn is_compacted(&self, revision: u64) -> bool {
+    fn is_compacted(&self, revision: Revision) -> bool {
         revision < self.world.ledger().compacted
     }
 }

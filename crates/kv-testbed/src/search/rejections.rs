@@ -4,8 +4,8 @@ use etcd_wire::client::CallError;
 use kv_client::ErrorKind;
 use kv_sim::linearizability::UNCHECKED_PREFIX;
 use kv_types::{
-    OrderedOperation, OrderedTransaction, Request, Transaction, TransactionOperation,
-    WriteOperation,
+    LeaseId, OrderedOperation, OrderedTransaction, Request, Revision, Transaction,
+    TransactionOperation, WriteOperation,
 };
 
 use super::{etcd::COMPACTED, world::World};
@@ -60,14 +60,16 @@ impl Rejection {
         }
     }
 
-    fn fits_read(self, world: &World<'_>, revision: u64) -> bool {
+    fn fits_read(self, world: &World<'_>, revision: Revision) -> bool {
         self == Self::FutureRevision
             || self == Self::Compacted && revision < world.ledger().compacted
     }
 
     fn fits_unordered(self, transaction: &Transaction) -> bool {
         transaction.then.iter().chain(&transaction.otherwise).any(|operation| match operation {
-            TransactionOperation::Put { lease, .. } => self == Self::LeaseNotFound && *lease != 0,
+            TransactionOperation::Put { lease, .. } => {
+                self == Self::LeaseNotFound && *lease != LeaseId::NONE
+            }
             TransactionOperation::Transaction(nested) => self.fits_unordered(nested),
             _ => false,
         })
@@ -76,7 +78,7 @@ impl Rejection {
     fn fits_ordered(self, world: &World<'_>, transaction: &OrderedTransaction) -> bool {
         transaction.then.iter().chain(&transaction.otherwise).any(|operation| match operation {
             OrderedOperation::Put(put) => {
-                self == Self::LeaseNotFound && put.lease != 0
+                self == Self::LeaseNotFound && put.lease != LeaseId::NONE
                     || self == Self::BadInput && put.key.starts_with(UNCHECKED_PREFIX.as_bytes())
             }
             OrderedOperation::Read(read) => {

@@ -13,6 +13,7 @@ use kv_client::{
     tools::{Takeovers as _, witnesses},
 };
 use kv_runtime::select;
+use kv_types::Revision;
 use kv_types::takeover::Leases;
 use tokio::time::{sleep, timeout};
 
@@ -29,7 +30,7 @@ const PREFIX: &str = "takeover/";
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Keys, with the revisions of their puts.
-type Keys = BTreeMap<Bytes, u64>;
+type Keys = BTreeMap<Bytes, Revision>;
 
 pub(super) async fn run(world: &World<'_>) {
     let (cluster, all) = (world.cluster, world.cluster.ids());
@@ -177,7 +178,7 @@ async fn take_over(world: &World<'_>, survivors: &[u64]) {
 }
 
 /// Lets the superseded nodes rejoin, and returns the puts that they had listed.
-async fn readmit(world: &World<'_>) -> BTreeSet<(Bytes, u64)> {
+async fn readmit(world: &World<'_>) -> BTreeSet<(Bytes, Revision)> {
     let kv = world.root();
     let members = eventually(async || match kv.superseded().await {
         Ok(members) if members.iter().all(|it| it.data.is_ok()) => Ok(members),

@@ -15,7 +15,7 @@ use kv_client::{
     transaction::{each_of, put},
 };
 use kv_runtime::select;
-use kv_types::{Limit, LimitChange, Resource, Subject};
+use kv_types::{Limit, LimitChange, Resource, Revision, Subject};
 use tokio::time::sleep;
 
 use super::{
@@ -110,7 +110,7 @@ async fn scan(world: &World<'_>, kv: &Client) {
         if random().chance(500) {
             return kv.range(prefix(KEYS.0)).await.is_ok();
         }
-        let are_old = each_of(prefix(KEYS.0)).revision_is(Relation::Less, u64::MAX);
+        let are_old = each_of(prefix(KEYS.0)).revision_is(Relation::Less, Revision::MAX);
         kv.txn().when([are_old]).then([put(key(), "")]).commit().await.is_ok()
     })
     .await;

@@ -11,8 +11,8 @@ use kv_sim::{
     workload::Workload,
 };
 use kv_types::{
-    KeyRange, Projection, Request, Response, Transaction, TransactionOperation, WriteOperation,
-    WriteRequest,
+    KeyRange, LeaseId, Projection, Request, Response, Revision, Transaction, TransactionOperation,
+    WriteOperation, WriteRequest,
 };
 use tokio::time::Instant;
 
@@ -172,11 +172,16 @@ async fn send(unscoped: &Client, request: Request) -> kv_client::Result<Response
 }
 
 /// Changes every key, so that every watch has a last event to wait for. Returns its revision.
-pub(super) async fn write_all_keys(world: &World<'_>) -> u64 {
+pub(super) async fn write_all_keys(world: &World<'_>) -> Revision {
     let value = Bytes::from(format!("last-{}", world.history.borrow().operations().len()));
     let put = |number| {
         let key = key(number).slice(PREFIX.len()..);
-        TransactionOperation::Put { key, value: value.clone(), lease: 0, return_previous: false }
+        TransactionOperation::Put {
+            key,
+            value: value.clone(),
+            lease: LeaseId::NONE,
+            return_previous: false,
+        }
     };
     // The other keys count towards the limits too.
     let clear =
@@ -213,7 +218,7 @@ pub(super) async fn write_bulk(world: &World<'_>) {
 pub(super) async fn compact(world: &World<'_>) {
     let root = world.root();
     while world.is_busy_after(world.plan.compaction_time).await {
-        let revision = world.ledger().revision.saturating_sub(*random().pick(&[0, 0, 10])).max(1);
+        let revision = (world.ledger().revision - *random().pick(&[0, 0, 10])).max(Revision::FIRST);
         match root.compact(revision).await {
             Ok(_) => world.count("compactions"),
             Err(error) => world.failed("a compaction", error),

@@ -6,7 +6,7 @@ use futures::{TryStreamExt as _, stream};
 use kv_types::{
     Check, Compare, CompareKeys, Condition, Consistency, KeyRange, KeyValue, Nested,
     OrderedOperation, OrderedRead, OrderedTransaction, Projection, RangeRequest, Relation, Request,
-    Response, TransactionResult, Update, WriteOperation, only,
+    Response, Revision, TransactionResult, Update, WriteOperation, only,
 };
 
 use super::{
@@ -26,7 +26,7 @@ pub(super) async fn send(
         Request::Get(get) => {
             let request = wire::RangeRequest {
                 key: scoped(&get.key),
-                revision: get.revision.unwrap_or(0).cast_signed(),
+                revision: get.revision.unwrap_or(Revision::ZERO).0.cast_signed(),
                 serializable: get.consistency != Consistency::Linearizable,
                 ..Default::default()
             };
@@ -84,8 +84,8 @@ async fn stream_range(
     }
 }
 
-pub(super) fn revision(header: Option<wire::ResponseHeader>) -> u64 {
-    header.expect("a response has a header").revision.cast_unsigned()
+pub(super) fn revision(header: Option<wire::ResponseHeader>) -> Revision {
+    Revision(header.expect("a response has a header").revision.cast_unsigned())
 }
 
 fn scoped(key: &[u8]) -> Bytes {
@@ -107,7 +107,7 @@ fn range_request(read: &OrderedRead) -> wire::RangeRequest {
         key,
         range_end,
         limit: read.limit.unwrap_or(0).cast_signed(),
-        revision: read.revision.unwrap_or(0).cast_signed(),
+        revision: read.revision.unwrap_or(Revision::ZERO).0.cast_signed(),
         sort_order: if read.reverse { DESCEND } else { 0 },
         keys_only: read.projection == Projection::KeysOnly,
         count_only: read.projection == Projection::Count,
@@ -119,7 +119,7 @@ fn put_request(put: &Update) -> wire::PutRequest {
     wire::PutRequest {
         key: scoped(&put.key),
         value: if put.keep_value { Bytes::new() } else { put.value.clone() },
-        lease: if put.keep_lease { 0 } else { put.lease.cast_signed() },
+        lease: if put.keep_lease { 0 } else { put.lease.0.cast_signed() },
         prev_kv: put.return_previous,
         ignore_value: put.keep_value,
         ignore_lease: put.keep_lease,
@@ -159,11 +159,11 @@ fn compare(compare: &Compare) -> Option<wire::Compare> {
         Check::Absent => (Relation::Equal, 0, Operand::Version(0)),
         Check::Version(relation, it) => (relation, 0, Operand::Version(it.cast_signed())),
         Check::CreateRevision(relation, it) => {
-            (relation, 1, Operand::CreateRevision(it.cast_signed()))
+            (relation, 1, Operand::CreateRevision(it.0.cast_signed()))
         }
-        Check::ModRevision(relation, it) => (relation, 2, Operand::ModRevision(it.cast_signed())),
+        Check::ModRevision(relation, it) => (relation, 2, Operand::ModRevision(it.0.cast_signed())),
         Check::Value(relation, it) => (relation, 3, Operand::Value(it)),
-        Check::Lease(relation, it) => (relation, 4, Operand::Lease(it.cast_signed())),
+        Check::Lease(relation, it) => (relation, 4, Operand::Lease(it.0.cast_signed())),
     };
     let result = match relation {
         Relation::Equal => 0,

@@ -12,7 +12,7 @@ use etcd_wire::{
 use futures::{StreamExt as _, channel::mpsc};
 use kv_client::{ErrorKind, WatchEvent};
 use kv_node::parts::NodeParts;
-use kv_types::{Change, KeyRange, only};
+use kv_types::{Change, KeyRange, Revision, only};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{
@@ -51,7 +51,7 @@ fn draw(world: &World<'_>) -> Observed {
     let random = &mut random();
     let (first, all) = (key(random.below(world.plan.keys)), KeyRange::prefix(format!("{PREFIX}k")));
     let ranges = [only(&first), KeyRange { start: first, ..all.clone() }, all];
-    let after = world.ledger().revision.saturating_sub(*random.pick(&[0, 0, 3, 40])).max(1);
+    let after = (world.ledger().revision - *random.pick(&[0, 0, 3, 40])).max(Revision::FIRST);
     Observed::new(random.pick(&ranges).clone(), random.chance(500), after)
 }
 
@@ -210,7 +210,7 @@ impl<'a> Session<'a> {
                 .clone()
                 .filter(|_| observed.range.single_key().is_none())
                 .unwrap_or_default(),
-            start_revision: if is_current { 0 } else { observed.after.cast_signed() + 1 },
+            start_revision: if is_current { 0 } else { observed.after.0.cast_signed() + 1 },
             progress_notify: random().chance(300),
             filters: Vec::from_iter(observed.filter.map(|it| it as i32)),
             prev_kv: observed.has_previous,
@@ -243,11 +243,11 @@ impl<'a> Session<'a> {
         let WatchResponse { watch_id, created, canceled, fragment, .. } = response;
         let revision = revision(response.header.clone());
         tracing::trace!(
-            node = self.node.local.node(),
+            node = self.node.local.node().get(),
             watch_id,
             created,
             canceled,
-            revision,
+            revision = revision.0,
             events = response.events.len()
         );
         if canceled {
@@ -293,7 +293,7 @@ impl<'a> Session<'a> {
             let is_protected =
                 watch.is_current && self.node.telemetry.metrics.snapshots_received.get() == 0;
             assert!(
-                !is_protected && position + 1 < compacted,
+                !is_protected && position + 1 < Revision(compacted),
                 "a compaction to revision {compacted} cancels watch {} at {position}",
                 response.watch_id
             );
@@ -308,7 +308,7 @@ fn change(event: Event) -> Change {
     let found = event.kv.expect("an event has a key");
     let (revision, key) = (found.mod_revision.cast_unsigned(), found.key.clone());
     Change {
-        revision,
+        revision: Revision(revision),
         key,
         now: (event.kind != DELETE).then(|| found.into()),
         previous: event.prev_kv.map(Into::into),

@@ -10,7 +10,7 @@ use std::{
 use kv_client::{Client, ClientBuilder, Credentials, Permission, Secret, all};
 use kv_runtime::{entropy, select};
 use kv_sim::{history::History, sim::random::Random};
-use kv_types::{Limit, LimitChange, Resource, Subject};
+use kv_types::{Limit, LimitChange, Resource, Revision, Subject};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -34,7 +34,7 @@ pub(super) enum Phase {
     /// All faults are over, and the writers are finishing.
     Healed,
     /// This revision has changed every key, and is the last that does.
-    Written(u64),
+    Written(Revision),
 }
 
 pub(super) struct World<'a> {
@@ -46,7 +46,7 @@ pub(super) struct World<'a> {
     pub(super) restarts: RefCell<Vec<Restart>>,
     ledger: RefCell<Ledger>,
     /// The revisions of the acknowledged puts, each with the time of its response.
-    acknowledged: RefCell<Vec<(u64, Instant)>>,
+    acknowledged: RefCell<Vec<(Revision, Instant)>>,
 }
 
 /// A graceful restart, during which a node ends its streams and refuses new calls.
@@ -172,14 +172,18 @@ impl<'a> World<'a> {
         *self.counts.borrow_mut().entry(event).or_default() += 1;
     }
 
-    pub(super) fn acknowledge(&self, revision: u64) {
+    pub(super) fn acknowledge(&self, revision: Revision) {
         self.acknowledged.borrow_mut().push((revision, Instant::now()));
     }
 
     /// Returns the highest revision that was acknowledged at least `age` ago.
-    pub(super) fn acknowledged(&self, age: Duration) -> u64 {
+    pub(super) fn acknowledged(&self, age: Duration) -> Revision {
         let all = self.acknowledged.borrow();
-        all.iter().filter(|(_, at)| at.elapsed() >= age).map(|it| it.0).max().unwrap_or(0)
+        all.iter()
+            .filter(|(_, at)| at.elapsed() >= age)
+            .map(|it| it.0)
+            .max()
+            .unwrap_or(Revision::ZERO)
     }
 
     /// Records a failed request, which only a fault excuses.
@@ -233,7 +237,7 @@ impl<'a> World<'a> {
     }
 
     /// Returns the last revision of the round, once it has been written.
-    pub(super) fn last_revision(&self) -> Option<u64> {
+    pub(super) fn last_revision(&self) -> Option<Revision> {
         match *self.phase.borrow() {
             Phase::Written(revision) => Some(revision),
             Phase::Busy | Phase::Healed => None,

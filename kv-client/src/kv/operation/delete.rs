@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kv_types::{
-    Condition, KeyRange, KeyValue, Response, TransactionOperation, WriteOperation, ttl::Ttls,
+    Condition, KeyRange, KeyValue, Response, Revision, TransactionOperation, WriteOperation,
+    ttl::Ttls,
 };
 
 use super::single::SingleWrite;
@@ -39,7 +40,7 @@ const BATCH_KEYS: u64 = 10_000;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Deleted {
     /// The revision of this write; if nothing was deleted, the current revision of the store.
-    pub revision: u64,
+    pub revision: Revision,
     /// The number of keys deleted.
     pub count: u64,
     /// The previous key and value, if the key existed and [`previous`](Delete::previous) was set.
@@ -158,7 +159,7 @@ impl Delete {
     /// assert!(!kv.delete("job/1").if_revision(seen.revision).await?.is_applied());
     /// # Ok(()) });
     /// ```
-    pub fn if_revision(self, revision: u64) -> ConditionalDelete {
+    pub fn if_revision(self, revision: Revision) -> ConditionalDelete {
         ConditionalDelete { delete: self, condition: Condition::Revision(revision) }
     }
 

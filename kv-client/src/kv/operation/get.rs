@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kv_types::{GetRequest, KeyValue, Request, Response};
+use kv_types::{GetRequest, KeyValue, Request, Response, Revision};
 
 use super::mismatch;
 use crate::client::Client;
@@ -42,7 +42,7 @@ pub struct Get {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReadAt {
     /// The revision of the store at the time of the read.
-    pub revision: u64,
+    pub revision: Revision,
     /// The key with its value; `None` if it did not exist.
     pub found: Option<KeyValue>,
 }
@@ -62,7 +62,7 @@ impl Get {
     /// assert!(found.is_some_and(|found| found.value == "on"));
     /// # Ok(()) });
     /// ```
-    pub fn at(mut self, revision: u64) -> Self {
+    pub fn at(mut self, revision: Revision) -> Self {
         self.point = Some(Point::Revision(revision));
         self
     }

@@ -16,7 +16,7 @@ pub use put::{ConditionalPut, Put, Written};
 pub(crate) use range::restart_if_compacted;
 pub use range::{Count, Counted, Cursor, Page, Range, RangeStream};
 
-use kv_types::{KeyValue, Response};
+use kv_types::{KeyValue, Response, Revision};
 
 use crate::error::{Effect, Error, ErrorKind, Result};
 
@@ -43,7 +43,7 @@ pub enum Conditional<T = Written> {
     /// The condition failed, and nothing was written.
     Refused {
         /// The revision of the store when the condition was checked.
-        revision: u64,
+        revision: Revision,
         /// The current key and value; `None` if the key does not exist.
         current: Option<KeyValue>,
     },

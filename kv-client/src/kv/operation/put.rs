@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kv_types::{
-    Condition, Growing, KeyValue, Response, TransactionOperation, Update, WriteOperation, ttl::Ttls,
+    Condition, Growing, KeyValue, LeaseId, Response, Revision, TransactionOperation, Update,
+    WriteOperation, ttl::Ttls,
 };
 
 use super::single::SingleWrite;
@@ -27,7 +28,7 @@ use crate::kv::ttl::checked_ms;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Written {
     /// The revision of this write.
-    pub revision: u64,
+    pub revision: Revision,
     /// The previous key and value, if the key existed and [`previous`](Put::previous) was set.
     pub previous: Option<KeyValue>,
 }
@@ -66,7 +67,7 @@ pub(crate) enum Lifetime {
     /// With its current lease.
     Kept,
     /// With this lease.
-    Lease(u64),
+    Lease(LeaseId),
     /// With a lease of its own.
     Ttl(Duration),
 }
@@ -86,7 +87,7 @@ impl Put {
     }
 
     /// Creates a put that only attaches an existing key to another lease.
-    pub(crate) fn attach(client: Client, key: Bytes, lease: u64) -> ConditionalPut {
+    pub(crate) fn attach(client: Client, key: Bytes, lease: LeaseId) -> ConditionalPut {
         let put = Self { keep_value: true, ..Self::new(client, key, Bytes::new()) };
         ConditionalPut { put: put.lease_id(lease), condition: Condition::Always }
     }
@@ -132,7 +133,7 @@ impl Put {
     }
 
     /// Attaches the key to the lease with this id. For [tools](crate::tools).
-    pub const fn lease_id(mut self, id: u64) -> Self {
+    pub const fn lease_id(mut self, id: LeaseId) -> Self {
         self.lifetime = Lifetime::Lease(id);
         self
     }
@@ -149,8 +150,8 @@ impl Put {
     /// # Ok(()) });
     /// ```
     pub fn replacing(self, found: &KeyValue) -> ConditionalPut {
-        let keeps_lease =
-            found.lease != 0 && matches!(self.lifetime, Lifetime::Never | Lifetime::Kept);
+        let keeps_lease = found.lease != LeaseId::NONE
+            && matches!(self.lifetime, Lifetime::Never | Lifetime::Kept);
         let put = if keeps_lease { self.lease_id(found.lease) } else { self };
         put.if_revision(found.mod_revision)
     }
@@ -245,7 +246,7 @@ impl Put {
     /// # Ok(()) });
     /// ```
     #[doc(alias("cas", "compare_and_swap"))]
-    pub fn if_revision(self, revision: u64) -> ConditionalPut {
+    pub fn if_revision(self, revision: Revision) -> ConditionalPut {
         ConditionalPut { put: self, condition: Condition::Revision(revision) }
     }
 
@@ -274,9 +275,11 @@ impl Put {
         if is_update || self.fence.is_some() || !matches!(self.lifetime, Lifetime::Never) {
             self.client = self.client.start_call_within(self.timeout);
             let (lease, ttls) = match self.lifetime {
-                Lifetime::Never | Lifetime::Kept => (0, Ttls::default()),
+                Lifetime::Never | Lifetime::Kept => (LeaseId::NONE, Ttls::default()),
                 Lifetime::Lease(id) => (id, Ttls::default()),
-                Lifetime::Ttl(ttl) => (0, Ttls(vec![(self.key.clone(), checked_ms(ttl)?)])),
+                Lifetime::Ttl(ttl) => {
+                    (LeaseId::NONE, Ttls(vec![(self.key.clone(), checked_ms(ttl)?)]))
+                }
             };
             // An update is cheaper than a transaction, but cannot be fenced.
             return match is_update || !ttls.is_empty() && self.fence.is_none() {
@@ -293,7 +296,12 @@ impl Put {
         self.client.write(operation, self.timeout).await
     }
 
-    async fn run_as_update(self, condition: Condition, lease: u64, ttls: Ttls) -> Result<Response> {
+    async fn run_as_update(
+        self,
+        condition: Condition,
+        lease: LeaseId,
+        ttls: Ttls,
+    ) -> Result<Response> {
         let update = Update {
             lease,
             key: self.key,
@@ -310,7 +318,7 @@ impl Put {
     async fn run_as_transaction(
         self,
         condition: Condition,
-        lease: u64,
+        lease: LeaseId,
         ttls: Ttls,
     ) -> Result<Response> {
         let Self { client, key, value, return_previous, fence, .. } = self;
@@ -387,7 +395,7 @@ impl ConditionalPut {
     ///
     /// kv.put("session/7", "new").ttl(Duration::from_secs(600)).await?;
     /// assert!(kv.put("session/7", "signed in").if_value("new").keep_lease().await?.is_applied());
-    /// assert!(kv.get("session/7").await?.is_some_and(|session| session.lease > 0));
+    /// assert!(kv.get("session/7").await?.is_some_and(|session| session.lease != kv_client::LeaseId::NONE));
     /// # Ok(()) });
     /// ```
     pub fn keep_lease(mut self) -> Self {

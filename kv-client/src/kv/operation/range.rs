@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{Stream, TryStreamExt as _};
-use kv_types::{KeyRange, KeyValue, Projection, RangeRequest, Request, Response};
+use kv_types::{KeyRange, KeyValue, Projection, RangeRequest, Request, Response, Revision};
 
 use super::mismatch;
 use crate::client::Client;
@@ -40,18 +40,18 @@ use crate::kv::history::Point;
 pub struct Cursor {
     rest: KeyRange,
     reverse: bool,
-    revision: u64,
+    revision: Revision,
 }
 
 impl Cursor {
     /// Returns the revision of all pages. [Example](Self)
     #[must_use]
-    pub fn revision(&self) -> u64 {
+    pub fn revision(&self) -> Revision {
         self.revision
     }
 
     /// Returns the position after the last item of a page.
-    pub(crate) fn after(last: &Bytes, range: KeyRange, reverse: bool, revision: u64) -> Self {
+    pub(crate) fn after(last: &Bytes, range: KeyRange, reverse: bool, revision: Revision) -> Self {
         Self { rest: rest_after(range, last, reverse), reverse, revision }
     }
 
@@ -71,7 +71,7 @@ pub struct Page {
     /// The position of the next page; `None` if this is the last one.
     pub next: Option<Cursor>,
     /// The revision that the page shows.
-    pub revision: u64,
+    pub revision: Revision,
 }
 
 /// Reads a page of a range when awaited, or all of it with [`stream`](Range::stream). Created by
@@ -155,7 +155,7 @@ impl Range {
     /// assert_eq!(kv.range(prefix("job/")).at(written.revision).await?.items.len(), 1);
     /// # Ok(()) });
     /// ```
-    pub fn at(mut self, revision: u64) -> Self {
+    pub fn at(mut self, revision: Revision) -> Self {
         self.point = Some(Point::Revision(revision));
         self
     }
@@ -299,7 +299,7 @@ enum StreamState {
 impl RangeStream {
     /// Returns the revision of all items, once the first one has arrived. [Example](Range::stream)
     #[must_use]
-    pub fn revision(&self) -> Option<u64> {
+    pub fn revision(&self) -> Option<Revision> {
         match (&self.range.cursor, self.range.point) {
             (Some(Cursor { revision, .. }), _) => Some(*revision),
             (None, Some(Point::Revision(revision))) => Some(revision),
@@ -367,7 +367,7 @@ pub struct Counted {
     /// The number of keys.
     pub count: u64,
     /// The revision of the store at the time of the count.
-    pub revision: u64,
+    pub revision: Revision,
 }
 
 /// Counts the keys of a range when awaited. Created by [`Client::count`]; can be dropped at any time.
@@ -409,7 +409,7 @@ impl Count {
     /// assert_eq!(kv.count(prefix("job/")).at(written.revision).await?.count, 1);
     /// # Ok(()) });
     /// ```
-    pub fn at(mut self, revision: u64) -> Self {
+    pub fn at(mut self, revision: Revision) -> Self {
         self.point = Some(Point::Revision(revision));
         self
     }

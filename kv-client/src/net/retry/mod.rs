@@ -42,6 +42,7 @@ use kv_types::{
     AdminRequest, BackupRequest, Fault, ManageRequest, ManageResponse, OLDEST_VERSION, Request,
     Resource, Response, WriteOperation, WriteRequest, ttl::Ttls,
 };
+use raft_core::NodeId;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{Instrument as _, Span};
@@ -501,7 +502,11 @@ impl<'a> Call<'a> {
     fn handle_error(&mut self, position: usize, error: Fault) -> Result<Next, CallError> {
         let next = match &error {
             Fault::NotLeader { hint, hint_addr, .. } => {
-                let elsewhere = self.directory.redirected(position, *hint, hint_addr.as_deref());
+                let elsewhere = self.directory.redirected(
+                    position,
+                    hint.map(NodeId::get),
+                    hint_addr.as_deref(),
+                );
                 self.avoid = None;
                 self.redirections += 1;
                 if elsewhere && self.redirections <= IMMEDIATE_REDIRECTS_MAX {

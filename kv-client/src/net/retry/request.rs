@@ -4,7 +4,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kv_types::{
-    Consistency, Fault, ManageRequest, ManageResponse, OLDEST_VERSION, Request, Response,
+    Consistency, Fault, ManageRequest, ManageResponse, OLDEST_VERSION, Request, Response, Revision,
 };
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -69,7 +69,7 @@ impl Retried for Request {
     }
 
     fn names_revision(&self) -> bool {
-        let is_known = |consistency| matches!(consistency, Consistency::AtLeast(1..));
+        let is_known = |consistency| matches!(consistency, Consistency::AtLeast(Revision(1..)));
         match self {
             Self::Watch(_) => true,
             Self::Get(get) => get.revision.is_some() || is_known(get.consistency),

@@ -146,7 +146,7 @@ impl Watch {
 
 #[cfg(test)]
 mod tests {
-    use kv_types::StorageState;
+    use kv_types::{Revision, StorageState};
 
     use super::*;
 
@@ -163,7 +163,7 @@ mod tests {
             voter: true,
             term,
             leader,
-            revision: 1,
+            revision: Revision(1),
             last_index: 0,
             commit_index: 0,
             applied_index: 0,

@@ -35,9 +35,9 @@ pub(crate) fn sample(world: &mut World<'_>) {
         let revision = client.revision().await?;
         let items = client.range(all()).keys_only().at(revision).stream();
         let keys =
-            items.map_ok(|it| (String::from_utf8_lossy(&it.key).into_owned(), it.mod_revision));
+            items.map_ok(|it| (String::from_utf8_lossy(&it.key).into_owned(), it.mod_revision.0));
         Ok::<_, kv_client::Error>(Sample {
-            revision,
+            revision: revision.0,
             keys: keys.try_collect().await?,
             may_be_lost: false,
         })

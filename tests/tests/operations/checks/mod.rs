@@ -7,7 +7,7 @@ mod reports;
 
 use futures::{TryStreamExt as _, future::join_all};
 use kv_client::{Consistency, KeyValue, prefix};
-use kv_types::{NodeStatus, Role, StorageState};
+use kv_types::{NodeStatus, Revision, Role, StorageState};
 
 use crate::{
     deployment::Deployment,
@@ -174,7 +174,7 @@ fn caught_up(world: &mut World<'_>, host: Host, revision: u64) -> Result<NodeSta
     exit.map_or(Ok(()), |status| Err(format!("it has ended with {status}")))?;
     let status = world[host].status()?;
     let is_member = status.voter && world.model.cluster_id.as_ref() == Some(&status.cluster_id);
-    let is_current = status.leader.is_some() && status.revision >= revision;
+    let is_current = status.leader.is_some() && status.revision >= Revision(revision);
     let is_ready = is_member && is_current && status.storage == StorageState::Ok;
     ensure(is_ready, || format!("expected revision {revision}, found {status:?}"))?;
     Ok(status)
@@ -184,7 +184,8 @@ fn caught_up(world: &mut World<'_>, host: Host, revision: u64) -> Result<NodeSta
 fn verify_data(world: &World<'_>, host: Host, revision: u64) -> Outcome {
     let stored: Vec<KeyValue> = eventually(&format!("{host} to read all keys"), || {
         let client = world.client(&[host]);
-        let range = client.range(prefix(PREFIX)).consistency(Consistency::AtLeast(revision));
+        let range =
+            client.range(prefix(PREFIX)).consistency(Consistency::AtLeast(Revision(revision)));
         block_on(range.stream().try_collect()).map_err(|error| error.to_string())
     })?;
     Ok(world

@@ -14,7 +14,7 @@ use kv_service::{main_address, peer_addresses, url_address};
 use kv_state::access::Need;
 use kv_types::{
     AdminRequest, AdminResponse, ChangeRefusal, Fault, Growing, MemberChange, MemberStatus,
-    MemberUpdate, NewMember, Request, Response,
+    MemberUpdate, NewMember, Request, Response, Revision,
 };
 use raft_core::{Membership, NodeId};
 use tokio::time::{Instant, sleep, timeout};
@@ -108,7 +108,7 @@ impl Caller {
         let members =
             members.into_iter().map(|it| self.describe_member(&it, &membership)).collect();
         // As in etcd, the header has no revision.
-        MembersResponse { header: self.header(0), members }
+        MembersResponse { header: self.header(Revision::ZERO), members }
     }
 
     fn describe_member(&self, status: &MemberStatus, membership: &Membership) -> Member {

@@ -3,7 +3,7 @@
 use std::{iter, sync::Arc};
 
 use etcd_wire::messages::{FilterType, ResponseHeader, WatchCreateRequest, WatchResponse};
-use kv_types::{Change, Threshold};
+use kv_types::{Change, Revision, Threshold};
 
 use super::{
     events::{Events, Page},
@@ -18,9 +18,9 @@ const FRAGMENT_BYTES: Threshold = Threshold::new("watch fragment", 2 << 20).at_l
 #[derive(Clone, Copy)]
 pub(super) struct Member {
     /// The watch receives the events after this revision.
-    pub(super) after: u64,
+    pub(super) after: Revision,
     /// The compaction revision when the watch was created.
-    compacted: u64,
+    compacted: Revision,
     wants_puts: bool,
     wants_deletes: bool,
     pub(super) wants_progress: bool,
@@ -38,7 +38,7 @@ pub(super) enum Activity {
 }
 
 impl Member {
-    pub(super) fn new(request: &WatchCreateRequest, after: u64, compacted: u64) -> Self {
+    pub(super) fn new(request: &WatchCreateRequest, after: Revision, compacted: Revision) -> Self {
         Self {
             after,
             compacted,
@@ -50,13 +50,13 @@ impl Member {
         }
     }
 
-    pub(super) const fn wants(&self, change: &Change) -> bool {
+    pub(super) fn wants(&self, change: &Change) -> bool {
         let is_wanted = if change.now.is_some() { self.wants_puts } else { self.wants_deletes };
         is_wanted && change.revision > self.after
     }
 
     /// Returns whether an event keeps its previous value. Kubernetes relies on the absence of one that only the cache still has.
-    pub(super) const fn sees_previous(&self, change: &Change) -> bool {
+    pub(super) fn sees_previous(&self, change: &Change) -> bool {
         change.revision > self.compacted
     }
 
@@ -106,20 +106,20 @@ impl EventBatch {
 #[cfg(test)]
 mod tests {
     use etcd_wire::{PREFIX_BYTES, Prefix};
-    use kv_types::KeyValue;
+    use kv_types::{KeyValue, LeaseId};
     use prost::Message as _;
 
     use super::*;
     use crate::transport::{grpc::Messages as _, memory::STREAM_MESSAGE_BYTES};
 
-    fn put(revision: u64, bytes: usize) -> Change {
+    fn put(revision: Revision, bytes: usize) -> Change {
         let now = KeyValue {
             key: "k".into(),
             value: vec![0; bytes].into(),
-            create_revision: 2,
+            create_revision: Revision(2),
             mod_revision: revision,
             version: 1,
-            lease: 0,
+            lease: LeaseId::NONE,
         };
         Change { revision, key: "k".into(), previous: None, now: Some(now) }
     }
@@ -142,10 +142,10 @@ mod tests {
 
     #[test]
     fn copies_differ_only_in_their_id_and_are_bounded() {
-        let member = Member::new(&WatchCreateRequest::default(), 1, 1);
+        let member = Member::new(&WatchCreateRequest::default(), Revision(1), Revision(1));
         let ids = Vec::from_iter([7, 0, i64::MIN, i64::MAX].into_iter().chain(120..200));
         let recipients = ids.iter().map(|id| (*id, member)).collect();
-        let changes = vec![put(5, 1); 10];
+        let changes = vec![put(Revision(5), 1); 10];
         let batch = EventBatch { header: None, memory: None, changes, recipients };
         let multicasts = Vec::from_iter(batch.into_responses());
         assert!((2..8).contains(&multicasts.len()));
@@ -159,8 +159,9 @@ mod tests {
     #[test]
     fn fragments_of_tiny_events_count_their_framing() {
         let request = WatchCreateRequest { fragment: true, ..WatchCreateRequest::default() };
-        let delete = Change { revision: 5, key: "k".into(), now: None, previous: None };
-        let (changes, recipients) = (vec![delete; 200_000], vec![(1, Member::new(&request, 1, 1))]);
+        let delete = Change { revision: Revision(5), key: "k".into(), now: None, previous: None };
+        let (changes, recipients) =
+            (vec![delete; 200_000], vec![(1, Member::new(&request, Revision(1), Revision(1)))]);
         let batch = EventBatch { header: None, memory: None, changes, recipients };
         let parts = Vec::from_iter(batch.into_responses().map(|it| (it.bytes(), it.event_count())));
         assert!(parts.iter().all(|(bytes, _)| *bytes < FRAGMENT_BYTES.get() + 100), "{parts:?}");
@@ -171,9 +172,10 @@ mod tests {
     fn only_watches_that_see_the_same_share_a_response() {
         let positions = [(3, 1), (4, 2), (4, 5), (5, 5), (5, 5)];
         let members = positions.map(|(after, compacted)| {
-            Member::new(&WatchCreateRequest::default(), after, compacted)
+            Member::new(&WatchCreateRequest::default(), Revision(after), Revision(compacted))
         });
-        let (changes, recipients) = (vec![put(5, 1), put(6, 1)], (0..).zip(members).collect());
+        let (changes, recipients) =
+            (vec![put(Revision(5), 1), put(Revision(6), 1)], (0..).zip(members).collect());
         let batch = EventBatch { header: None, memory: None, changes, recipients };
         let ids = |it: Multicast| Vec::from_iter(received(it).iter().map(|it| it.watch_id));
         assert_eq!(
@@ -184,15 +186,24 @@ mod tests {
 
     #[test]
     fn batch_is_filtered_and_fragmented_per_watch() {
-        let member = |id, after, request| (id, Member::new(&request, after, 1));
+        let member = |id, after, request| (id, Member::new(&request, after, Revision(1)));
         let all = WatchCreateRequest::default();
         let parts = WatchCreateRequest { fragment: true, ..WatchCreateRequest::default() };
         let deletes = WatchCreateRequest { filters: vec![0], ..WatchCreateRequest::default() };
         let batch = EventBatch {
             header: None,
             memory: None,
-            changes: vec![put(5, 1 << 20), put(6, 900 << 10), put(7, 1 << 20), put(8, 3 << 20)],
-            recipients: vec![member(1, 6, all), member(2, 4, parts), member(3, 4, deletes)],
+            changes: vec![
+                put(Revision(5), 1 << 20),
+                put(Revision(6), 900 << 10),
+                put(Revision(7), 1 << 20),
+                put(Revision(8), 3 << 20),
+            ],
+            recipients: vec![
+                member(1, Revision(6), all),
+                member(2, Revision(4), parts),
+                member(3, Revision(4), deletes),
+            ],
         };
         let sent = batch.into_responses().flat_map(received).map(|response| {
             let revisions =

@@ -76,7 +76,7 @@ fn event(member: &Member, change: &Change) -> Event {
     let kv = match now {
         Some(now) => now.clone().into(),
         None => {
-            KeyValue { key: key.clone(), mod_revision: signed(*revision), ..KeyValue::default() }
+            KeyValue { key: key.clone(), mod_revision: signed(revision.0), ..KeyValue::default() }
         }
     };
     let previous = previous.as_ref().filter(|_| member.sees_previous(change));

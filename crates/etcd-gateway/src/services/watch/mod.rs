@@ -20,7 +20,7 @@ use etcd_wire::messages::{WatchCreateRequest, WatchRequest, WatchResponse, Watch
 use futures::{Stream, StreamExt as _, TryStreamExt as _, future::OptionFuture, stream};
 use kv_net::when_woken;
 use kv_service::{GaugeGuard, Subscription, Update};
-use kv_types::{Fault, KeyRange, Threshold};
+use kv_types::{Fault, KeyRange, Revision, Threshold};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep_until},
@@ -198,12 +198,13 @@ impl Watches {
         };
         if let Fault::Compacted { oldest, .. } = error {
             // As in etcd, the header has no revision, so no client resumes from it.
-            (response.header, response.compact_revision) = (self.caller.header(0), signed(*oldest));
+            (response.header, response.compact_revision) =
+                (self.caller.header(Revision::ZERO), signed(oldest.0));
         } else if error.is_too_large() {
             // The Go client and `python-etcd3` report a cancellation only if it is a compaction. The remedy is the same:
             // to list the keys again, since resuming would fail at the same revision.
-            response.header = self.caller.header(0);
-            response.compact_revision = signed(self.caller.revision() + 1);
+            response.header = self.caller.header(Revision::ZERO);
+            response.compact_revision = signed((self.caller.revision() + 1).0);
             response.cancel_reason = error.to_string();
         } else {
             response.cancel_reason = errors::cancel_reason(&self.caller.status(error));
@@ -227,7 +228,7 @@ impl Watches {
     }
 
     /// Responds to the progress requests that a sync has covered.
-    async fn send_progress(&mut self, revision: u64) -> Result<(), Disconnected> {
+    async fn send_progress(&mut self, revision: Revision) -> Result<(), Disconnected> {
         let requests = std::mem::take(&mut self.syncing);
         self.progress_requests -= requests;
         self.start_sync();
@@ -291,7 +292,7 @@ impl Watches {
         let (now, oldest) = (self.caller.revision(), self.caller.view().known_oldest_revision());
         // If a compaction has passed it meanwhile, the watch starts in the later state.
         let now = now.max(oldest);
-        let after = request.start_revision.cast_unsigned().checked_sub(1).unwrap_or(now);
+        let after = request.start_revision.cast_unsigned().checked_sub(1).map_or(now, Revision);
         let member = Member::new(&request, after, oldest);
         // A client that has lost its node creates its watches again, at the revisions that they had reached.
         let start = (after, request.start_revision > 0);

@@ -1,7 +1,7 @@
 //! Continues a backup into the incarnation that has replaced its cluster.
 
 use kv_client::Client;
-use kv_types::{Incarnation, IncarnationId, IncarnationOrigin};
+use kv_types::{Incarnation, IncarnationId, IncarnationOrigin, Revision};
 
 use super::{Observation, Recorder, Stop};
 use crate::Warning;
@@ -65,7 +65,7 @@ impl Recorder<'_> {
     }
 
     /// Saves the changes up to `last`, as far as the recovered cluster has held them.
-    async fn drain(&mut self, last: u64) -> Result<(), Stop> {
+    async fn drain(&mut self, last: Revision) -> Result<(), Stop> {
         if let Some(saved) = &self.tail.fingerprint
             && self.feed().contradicts(saved).await?
         {

@@ -16,11 +16,8 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use kv_client::{
-    Client,
-    tools::{FIRST_REVISION, bytes_text},
-};
-use kv_types::{BackupReport, IncarnationId};
+use kv_client::{Client, tools::bytes_text};
+use kv_types::{BackupReport, IncarnationId, Revision};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, timeout};
 
@@ -93,7 +90,7 @@ impl From<BackupError> for Stop {
 
 /// The state of the cluster at the start of a round.
 struct Observation {
-    revision: u64,
+    revision: Revision,
     /// The users and roles, or `Unknown` if they have not changed.
     access: SavedAccess,
     /// The time before the requests, and the time after them.
@@ -127,7 +124,7 @@ pub(super) struct Recorder<'a> {
     /// Whether the next chain starts without a loss of changes.
     is_seamless: bool,
     /// The position that was last reported.
-    reported: u64,
+    reported: Revision,
     is_refused: bool,
     /// The background tasks whose latest attempt has failed, and why.
     failures: BTreeMap<Task, String>,
@@ -138,7 +135,7 @@ pub(super) struct Recorder<'a> {
     /// Whether the cluster has a record of this path under another host name.
     may_have_moved: bool,
     /// The revision of the snapshot that is being read.
-    snapshot_hold: Weak<u64>,
+    snapshot_hold: Weak<Revision>,
     merging: Merging,
     /// Changes if the cluster is recreated.
     cluster_number: u64,
@@ -183,7 +180,7 @@ impl<'a> Recorder<'a> {
     }
 
     /// Returns the newest revision in the backup, and the time until which it is current.
-    pub(super) const fn position(&self) -> (u64, u64) {
+    pub(super) const fn position(&self) -> (Revision, u64) {
         (self.tail.revision, self.tail.until_ms)
     }
 
@@ -332,7 +329,7 @@ impl<'a> Recorder<'a> {
     }
 
     /// Dates what this round has just read.
-    fn observation(&self, revision: u64, access: SavedAccess) -> Observation {
+    fn observation(&self, revision: Revision, access: SavedAccess) -> Observation {
         let (until_ms, seen_ms) = (self.clocks.earlier_ms(), self.clocks.latest_ms());
         Observation { revision, access, until_ms, seen_ms }
     }
@@ -379,7 +376,7 @@ impl<'a> Recorder<'a> {
     }
 
     /// Returns the users, roles and limits if they have changed, which they do without a revision.
-    async fn changed_access(&mut self, revision: u64) -> Result<SavedAccess, BackupError> {
+    async fn changed_access(&mut self, revision: Revision) -> Result<SavedAccess, BackupError> {
         // Each denied request would be audited. The next snapshot looks again.
         if let SavedAccess::Omitted { .. } = self.access {
             return Ok(SavedAccess::Unknown);
@@ -411,7 +408,7 @@ impl<'a> Recorder<'a> {
             self.tail.until_ms = self.tail.until_ms.max(seen.until_ms);
             return Ok(());
         }
-        if self.tail.revision <= FIRST_REVISION {
+        if self.tail.revision <= Revision::FIRST {
             // An import may have begun since. There is nothing to protect from it.
             self.tail.incarnation = self.incarnation().await?;
         }
@@ -432,7 +429,7 @@ impl<'a> Recorder<'a> {
     }
 
     /// Reads the changes for the next segment, unless they are not available.
-    async fn next_changes(&self, target: u64) -> Result<Option<Changes>, BackupError> {
+    async fn next_changes(&self, target: Revision) -> Result<Option<Changes>, BackupError> {
         let changes = self.feed().read((self.tail.revision, self.tail.fingerprint), target).await?;
         Ok(changes.filter(Changes::fits))
     }
@@ -444,7 +441,7 @@ impl<'a> Recorder<'a> {
         if self.incarnation().await? != self.tail.incarnation {
             return Err(BackupError::replaced().into());
         }
-        if self.is_linked && self.tail.revision > FIRST_REVISION {
+        if self.is_linked && self.tail.revision > Revision::FIRST {
             self.destination.warn(Warning::BackupGap, &format!(
                 "the changes after revision {} were compacted before they were saved; the backup has a gap from {} until \
                  the next snapshot",

@@ -3,14 +3,12 @@
 use std::{collections::BTreeMap, sync::Weak};
 
 use kv_client::{Client, all};
-use kv_types::{BackupReport, BackupStatus, Backups, IncarnationOrigin};
+use kv_types::{BackupReport, BackupStatus, Backups, IncarnationOrigin, Revision};
 use tokio::task::JoinSet;
 
 use super::handover::Handover;
 use super::upkeep::Merging;
-use super::{
-    CLUSTER_TIME_PATIENCE, FIRST_REVISION, HEARTBEAT, RecordOptions, Recorder, Stop, Task, Timer,
-};
+use super::{CLUSTER_TIME_PATIENCE, HEARTBEAT, RecordOptions, Recorder, Stop, Task, Timer};
 use crate::Warning;
 use crate::continuous::catalog::Catalog;
 use crate::continuous::clocks::Clocks;
@@ -44,7 +42,7 @@ impl<'a> Recorder<'a> {
             // The record of a shared directory is named after the machine that wrote last.
             if is_shared || known.name == slot.name {
                 check_not_behind(destination, catalog.end(newest.as_ref()), known)?;
-            } else if catalog.last == 0 && known.position > 0 {
+            } else if catalog.last == 0 && known.position > Revision::ZERO {
                 destination.check_mounted()?;
                 destination.warn(Warning::EmptyDestination, &format!(
                     "{} is empty, so a new backup begins; if it should be {}, stop, and mount that disk",
@@ -84,7 +82,7 @@ impl<'a> Recorder<'a> {
             identity: 0,
             handover: None,
             is_seamless: false,
-            reported: 0,
+            reported: Revision::ZERO,
             is_refused: false,
             failures: BTreeMap::new(),
             upkeep_task: Task::Expiry,
@@ -148,11 +146,11 @@ impl<'a> Recorder<'a> {
         let incarnation = backups.incarnation;
         let id = incarnation.map(|it| it.id);
         let is_same_cluster = *theirs == cluster_id;
-        let is_same_incarnation = saved <= FIRST_REVISION
+        let is_same_incarnation = saved <= Revision::FIRST
             || match self.tail.incarnation {
                 Some(known) => Some(known) == id,
                 None => incarnation
-                    .is_none_or(|it| it.origin == IncarnationOrigin::Import || it.base <= saved),
+                    .is_none_or(|it| it.origin == IncarnationOrigin::Import || it.base <= saved.0),
             };
         // Of all recoveries, only a takeover keeps the cluster id, and the operator has confirmed that it replaces its parent.
         let is_recovered = incarnation.is_some_and(|it| it.origin == IncarnationOrigin::Recovery);
@@ -248,15 +246,18 @@ impl<'a> Recorder<'a> {
 /// Fails if the destination lacks what a backup of its name has saved. `end` is its last revision, with its time.
 fn check_not_behind(
     destination: &Destination,
-    (revision, until_ms): (u64, u64),
+    (revision, until_ms): (Revision, u64),
     known: &BackupStatus,
 ) -> Result<(), BackupError> {
     // The position alone is also ahead while the first snapshot of a chain is being read.
     if known.position <= revision || known.until_ms <= until_ms {
         return Ok(());
     }
-    let state =
-        if revision == 0 { "is empty".to_owned() } else { format!("ends at revision {revision}") };
+    let state = if revision == Revision::ZERO {
+        "is empty".to_owned()
+    } else {
+        format!("ends at revision {revision}")
+    };
     Err(BackupError::refused(
         format!(
             "{} {state}, but the backup of that name had reached revision {}; nothing was written",

@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, time::Duration};
 
-use kv_types::{BackupMode, BackupReport};
+use kv_types::{BackupMode, BackupReport, Revision};
 use tokio::time::timeout;
 
 use super::{HEARTBEAT, Recorder, Stop, Timer, flatten};
@@ -239,12 +239,12 @@ impl Recorder<'_> {
     }
 
     /// Returns the oldest revision that the backup needs from the cluster, or 0 if it does not continue any.
-    pub(super) fn needed(&self) -> u64 {
-        let saved = if self.is_linked { self.tail.revision } else { 0 };
+    pub(super) fn needed(&self) -> Revision {
+        let saved = if self.is_linked { self.tail.revision } else { Revision::ZERO };
         self.snapshot_hold.upgrade().map_or(saved, |snapshot| saved.min(*snapshot))
     }
 
-    pub(super) async fn report_position(&mut self, position: u64) {
+    pub(super) async fn report_position(&mut self, position: Revision) {
         (self.reported, self.next_position) = (position, Timer::after(POSITION_EVERY));
         let report = BackupReport {
             id: self.identity,

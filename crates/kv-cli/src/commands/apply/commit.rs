@@ -1,7 +1,7 @@
 //! Writes a plan in one transaction, unless its keys have changed.
 
 use kv_client::{Client, Effect, Error, ErrorKind, transaction as txn};
-use kv_types::{Compare, Relation, units::Warning};
+use kv_types::{Compare, Relation, Revision, units::Warning};
 
 use super::plan::{Plan, SPLIT_HINT, Step};
 use crate::failure::Failure;
@@ -12,7 +12,7 @@ const DEFAULT_OPERATIONS_MAX: usize = 10_000;
 const DEFAULT_VALUE_BYTES_MAX: usize = 1 << 20;
 
 /// Returns the new revision.
-pub(super) async fn commit(kv: &Client, plan: &Plan, prunes: bool) -> Result<u64, Failure> {
+pub(super) async fn commit(kv: &Client, plan: &Plan, prunes: bool) -> Result<Revision, Failure> {
     let written = match write_guarding_keys(kv, plan, prunes).await {
         Err(error) if is_too_large(&error) => write_guarding_prefix(kv, plan).await,
         written => written,
@@ -33,7 +33,7 @@ pub(super) fn warn_about_default_limits(plan: &Plan) {
 }
 
 /// Compares every key of the plan, so that clients may keep writing the other keys under the prefix.
-async fn write_guarding_keys(kv: &Client, plan: &Plan, prunes: bool) -> Result<u64, Error> {
+async fn write_guarding_keys(kv: &Client, plan: &Plan, prunes: bool) -> Result<Revision, Error> {
     let none_created =
         txn::each_of(plan.range.clone()).created_is(Relation::Less, plan.revision + 1);
     let guards = plan.puts().chain(&plan.deleted).chain(&plan.unchanged).map(guard);
@@ -44,7 +44,7 @@ async fn write_guarding_keys(kv: &Client, plan: &Plan, prunes: bool) -> Result<u
 ///
 /// A comparison of a range notices puts, but not deletes; the count does. If a key that the plan does not put is deleted after
 /// the count, the result is the same as if the delete had followed the transaction.
-async fn write_guarding_prefix(kv: &Client, plan: &Plan) -> Result<u64, Error> {
+async fn write_guarding_prefix(kv: &Client, plan: &Plan) -> Result<Revision, Error> {
     if kv.count(plan.range.clone()).await?.count != plan.stored() {
         return Err(conflict());
     }
@@ -64,7 +64,7 @@ async fn write(
     kv: &Client,
     plan: &Plan,
     guards: impl Iterator<Item = Compare>,
-) -> Result<u64, Error> {
+) -> Result<Revision, Error> {
     let deletes = plan.deleted.iter().map(|it| txn::delete(&it.key));
     let puts = plan.puts().map(|it| txn::put(&it.key, &it.value));
     let committed = kv.txn().when(guards).then(deletes.chain(puts)).commit().await?;

@@ -14,6 +14,7 @@ mod plan;
 use std::sync::Arc;
 
 use kv_formats::jsonl::Object;
+use kv_types::Revision;
 use kv_types::units::counted;
 
 pub(super) use self::file::Size;
@@ -84,7 +85,7 @@ fn summarize(
     output: &mut Output,
     plan: &Plan,
     kind: &str,
-    revision: u64,
+    revision: Revision,
     text: &str,
 ) -> Result<(), Failure> {
     if output.format() != Format::Json {
@@ -98,7 +99,7 @@ fn summarize(
         .with("deleted", plan.deleted.len())
         .with("unchanged", plan.unchanged.len())
         .with("kept", plan.kept)
-        .with("revision", revision);
+        .with("revision", revision.0);
     output.line(&summary.to_line())?;
     output.flush()
 }

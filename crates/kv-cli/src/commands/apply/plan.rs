@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use kv_client::{Client, Effect, Error, ErrorKind};
-use kv_types::{KeyRange, KeyValue, lock_queue, units::counted};
+use kv_types::{KeyRange, KeyValue, LeaseId, Revision, lock_queue, units::counted};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::file::Wanted;
@@ -29,14 +29,14 @@ pub(super) struct Step {
     /// The value in the file, or empty.
     pub(super) value: Bytes,
     /// The key's `mod_revision`, or 0 if it does not exist.
-    pub(super) revision: u64,
+    pub(super) revision: Revision,
 }
 
 /// The difference between a file and a prefix.
 pub(super) struct Plan {
     pub(super) range: KeyRange,
     /// The revision that was compared.
-    pub(super) revision: u64,
+    pub(super) revision: Revision,
     pub(super) created: Vec<Step>,
     pub(super) updated: Vec<Step>,
     pub(super) deleted: Vec<Step>,
@@ -62,7 +62,7 @@ impl Plan {
         let (created, updated, deleted, unchanged) = Default::default();
         Self {
             range,
-            revision: 0,
+            revision: Revision::ZERO,
             created,
             updated,
             deleted,
@@ -160,10 +160,10 @@ impl Plan {
         current: Option<&KeyValue>,
         value: Option<Bytes>,
     ) -> Result<(), Failure> {
-        let (revision, lease) = current.map_or((0, 0), |it| (it.mod_revision, it.lease));
+        let (revision, lease) = current.map_or_default(|it| (it.mod_revision, it.lease));
         let (steps, action) = match (current, &value) {
             (None, _) => (&mut self.created, Some("create")),
-            (Some(_), Some(_)) if lease != 0 => {
+            (Some(_), Some(_)) if lease != LeaseId::NONE => {
                 return Err(Failure::usage(
                     format!(
                         "\"{}\" has a lease, so the file's value would expire with it",
@@ -175,18 +175,18 @@ impl Plan {
             (Some(current), Some(value)) if current.value == *value => (&mut self.unchanged, None),
             (Some(_), Some(_)) => (&mut self.updated, Some("update")),
             (Some(_), None)
-                if lease == 0
+                if lease == LeaseId::NONE
                     && self.stored_lists.enclosing(key).any(|it| self.lists.contains(it)) =>
             {
                 (&mut self.deleted, Some("delete"))
             }
-            (Some(current), None) if lease == 0 && args.prune => {
+            (Some(current), None) if lease == LeaseId::NONE && args.prune => {
                 self.pruned.push(xxh3_128(&current.value));
                 (&mut self.deleted, Some("delete"))
             }
             (Some(_), None) => {
                 self.kept += 1;
-                self.unpruned += usize::from(lease == 0);
+                self.unpruned += usize::from(lease == LeaseId::NONE);
                 return Ok(());
             }
         };
@@ -217,7 +217,12 @@ impl Plan {
                     "nothing was applied; use kubectl, or `kvctl import`, which writes such objects one by one",
                 ));
             }
-            preview.push(action, key, current, value.as_deref().map(|value| (value, 0)))?;
+            preview.push(
+                action,
+                key,
+                current,
+                value.as_deref().map(|value| (value, LeaseId::NONE)),
+            )?;
         }
         // A copy, since a stored key shares its buffer with many values.
         let key = Bytes::copy_from_slice(key);

@@ -69,7 +69,7 @@ async fn save(rebuilt: Rebuilt, file: &Path, mut output: Output) -> Result<(), F
     narrate(&format!("saved {} and {} to {name}", counted(keys, "key"), counted(leases, "lease")));
     match output.format() {
         Format::Json => {
-            let result = Object::new().with("revision", revision).with("keys", keys);
+            let result = Object::new().with("revision", revision.0).with("keys", keys);
             output.line(&result.with("leases", leases).and(head.access.summary()).to_line())?;
         }
         Format::Plain | Format::Raw => output.line(&format!("{revision}\t{keys}\t{leases}"))?,

@@ -139,7 +139,8 @@ async fn once(
     narrate(&format!("backed up to revision {revision}, as of {}", time_text(until_ms)));
     match output.format() {
         Format::Json => {
-            let result = Object::new().with("revision", revision).with("until", utc_text(until_ms));
+            let result =
+                Object::new().with("revision", revision.0).with("until", utc_text(until_ms));
             output.line(&result.to_line())?;
         }
         Format::Plain | Format::Raw => output.line(&revision.to_string())?,

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use kv_backup::{continuous::time_text, slot_name};
 use kv_client::tools::bytes_text;
 use kv_formats::jsonl::Object;
-use kv_types::{BackupChange, BackupStatus, Backups, Incarnation, Response, unix_ms};
+use kv_types::{BackupChange, BackupStatus, Backups, Incarnation, Response, Revision, unix_ms};
 
 use super::utc_text;
 use crate::args::{Format, Global};
@@ -49,7 +49,7 @@ pub(super) async fn list(global: &Global) -> Result<(), Failure> {
     output.flush()?;
     if let Some(Incarnation { id, origin, parent, parent_revision, .. }) = incarnation {
         let source = match parent_revision {
-            0 => String::new(),
+            Revision::ZERO => String::new(),
             _ => format!(" of revision {parent_revision} of incarnation {parent}"),
         };
         narrate(&format!("this is incarnation {id}, from the {}{source}", origin.name()));
@@ -61,7 +61,7 @@ fn to_json(backup: &BackupStatus, now_ms: u64) -> Object {
     Object::new()
         .with("name", backup.name.as_str())
         .with("mode", backup.mode.name())
-        .with("revision", backup.position)
+        .with("revision", backup.position.0)
         .with("until", (backup.until_ms > 0).then(|| utc_text(backup.until_ms)))
         .with("lag_seconds", backup.lag(now_ms).as_secs())
         .with("holding", backup.is_holding)
@@ -75,7 +75,7 @@ fn incarnation_json(it: Incarnation) -> Object {
         .with("id", it.id.to_string())
         .with("origin", it.origin.name())
         .with("parent", it.parent.to_string())
-        .with("parent_revision", it.parent_revision)
+        .with("parent_revision", it.parent_revision.0)
 }
 
 pub(super) async fn drop(global: &Global, name: String) -> Result<(), Failure> {

@@ -144,8 +144,8 @@ fn print(report: &Report, problems: &[&str], output: &mut Output) -> Result<(), 
 fn to_json(report: &Report, problems: &[&str]) -> Object {
     let period = |it: &Period| {
         Object::new()
-            .with("first_revision", it.first)
-            .with("last_revision", it.last)
+            .with("first_revision", it.first.0)
+            .with("last_revision", it.last.0)
             .with("from", utc_text(it.from_ms))
             .with("until", utc_text(it.until_ms))
     };

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::StreamExt as _;
-use kv_client::{Client, Error};
+use kv_client::{Client, Error, LeaseId};
 
 use super::watchers::Seen;
 use super::worker::{Keys, Tally, write_of};
@@ -70,7 +70,7 @@ pub(super) async fn read_back(
 
 /// Checks that all revoked leases are gone, and returns their number.
 pub(super) async fn revoked(kv: &Client, tally: &Tally) -> Result<u64, Unverified> {
-    let left: BTreeSet<u64> =
+    let left: BTreeSet<LeaseId> =
         kv.leases().await.map_err(Unverified::Failed)?.into_iter().map(|it| it.lease).collect();
     match tally.revoked.iter().find(|lease| left.contains(lease)) {
         Some(lease) => Err(Unverified::Mismatch(format!(

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use futures::StreamExt as _;
 use hdrhistogram::Histogram;
-use kv_client::{Client, Effect, Error, ErrorKind, WatchEvent, prefix};
+use kv_client::{Client, Effect, Error, ErrorKind, Revision, WatchEvent, prefix};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -39,7 +39,7 @@ impl Seen {
 pub(super) struct Watchers {
     tasks: JoinSet<Result<Seen, Error>>,
     /// The revision of the final write, once it is known.
-    last: watch::Sender<Option<u64>>,
+    last: watch::Sender<Option<Revision>>,
     latencies: Arc<Mutex<Histogram<u64>>>,
 }
 
@@ -64,7 +64,7 @@ impl Watchers {
             let (mut last, latencies) = (last.subscribe(), Arc::clone(&latencies));
             let watching = Arc::clone(&watching);
             tasks.spawn(async move {
-                let (mut seen, mut revision) = (Seen::default(), 0);
+                let (mut seen, mut revision) = (Seen::default(), Revision::ZERO);
                 loop {
                     if last.borrow_and_update().is_some_and(|last| revision >= last) {
                         return Ok(seen);
@@ -74,7 +74,7 @@ impl Watchers {
                         _known = last.changed() => continue,
                     };
                     let Some(event) = event.transpose()? else { return Ok(seen) };
-                    if revision == 0 {
+                    if revision == Revision::ZERO {
                         watching.add_permits(1);
                     }
                     revision = event.revision();

@@ -7,7 +7,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::{StreamExt as _, TryStreamExt as _};
 use hdrhistogram::Histogram;
 use kv_client::{
-    Client, Effect, Error, ErrorKind, Lease, starting_at,
+    Client, Effect, Error, ErrorKind, Lease, LeaseId, Revision, starting_at,
     transaction::{get, key, put},
 };
 
@@ -55,7 +55,7 @@ pub(super) struct LastWrite {
     /// True if a later write may have taken effect, so that the key cannot be checked.
     pub(super) uncertain: bool,
     /// The revision of the last transaction that wrote the key; 0 for none.
-    revision: u64,
+    revision: Revision,
 }
 
 /// The combined results of all callers.
@@ -69,7 +69,7 @@ pub(super) struct Tally {
     /// Each caller's number and last writes.
     pub(super) written: Vec<(u64, Vec<LastWrite>)>,
     pub(super) acknowledged: Seen,
-    pub(super) revoked: Vec<u64>,
+    pub(super) revoked: Vec<LeaseId>,
 }
 
 impl Tally {
@@ -108,7 +108,7 @@ pub(super) struct Part {
     first_error: Option<Error>,
     written: Vec<LastWrite>,
     acknowledged: Seen,
-    revoked: Vec<u64>,
+    revoked: Vec<LeaseId>,
 }
 
 /// A caller with one request in flight at a time.
@@ -253,7 +253,7 @@ impl Worker {
                             .and_then(|found| write_of(&found.value))
                             .map_or(0, |(_caller, write)| write),
                         uncertain: false,
-                        revision: found.map_or(0, |found| found.mod_revision),
+                        revision: found.map_or(Revision::ZERO, |found| found.mod_revision),
                     };
                 }
                 Err(error) => last.uncertain |= error.effect() == Effect::Unknown,

@@ -13,7 +13,7 @@ use futures::future::OptionFuture;
 use kv_client::{ClusterStatus, NodeReport, tools::Contact};
 use kv_formats::jsonl::Object;
 use kv_types::{
-    BackupMode, BackupStatus, Limit, LimitUse, NodeDescription, NodeReply, Role, Survey,
+    BackupMode, BackupStatus, Limit, LimitUse, NodeDescription, NodeReply, Revision, Role, Survey,
     health::{Health, SWITCHING_ADVICE},
     merge_events,
     takeover::{SUPERSEDED, SUPERSEDED_ADVICE},
@@ -38,7 +38,7 @@ const BACKUP_FRESH: Duration = Duration::from_secs(60);
 /// As in the shipped alert.
 const BACKUP_LAG_MAX: Duration = Duration::from_secs(5 * 60);
 /// A store with fewer revisions is probably an experiment, which needs no backup.
-const REVISIONS_WORTH_A_BACKUP: u64 = 1_000;
+const REVISIONS_WORTH_A_BACKUP: Revision = Revision(1_000);
 
 /// As in the shipped alert.
 const LIMIT_PERCENT_HIGH: u64 = 80;

@@ -45,7 +45,7 @@ pub(crate) async fn edit(global: &Global, key: OsString) -> Result<(), Failure> 
     draft.discard();
     output.line(&match output.format() {
         Format::Json => {
-            kv_formats::jsonl::Object::new().with("revision", written.revision).to_line()
+            kv_formats::jsonl::Object::new().with("revision", written.revision.0).to_line()
         }
         Format::Plain | Format::Raw | Format::Table => written.revision.to_string(),
     })?;

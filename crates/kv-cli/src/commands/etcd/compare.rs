@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use kv_client::{Client, all};
-use kv_types::{KeyRange, KeyValue};
+use kv_types::{KeyRange, KeyValue, Revision};
 
 use super::source::Source;
 use crate::failure::Failure;
@@ -13,12 +13,12 @@ use crate::output::{escape, narrate};
 
 /// The first key that differs.
 pub(super) struct Difference {
-    revision: u64,
+    revision: Revision,
     key: Bytes,
 }
 
 impl Difference {
-    fn between(ours: &[KeyValue], theirs: &[KeyValue], revision: u64) -> Option<Self> {
+    fn between(ours: &[KeyValue], theirs: &[KeyValue], revision: Revision) -> Option<Self> {
         let equal = ours.iter().zip(theirs).take_while(|(ours, theirs)| ours == theirs).count();
         let key = ours.get(equal).into_iter().chain(theirs.get(equal)).map(|it| &it.key).min()?;
         Some(Self { revision, key: key.clone() })
@@ -44,7 +44,7 @@ fn successor(key: &[u8]) -> Bytes {
 pub(super) async fn compare(
     source: &mut Source,
     kv: &Client,
-    revision: Option<u64>,
+    revision: Option<Revision>,
 ) -> Result<Result<u64, Difference>, Failure> {
     let (mut rest, mut count) = (all(), 0);
     loop {
@@ -76,7 +76,7 @@ fn is_compacted(failure: &Failure) -> bool {
 pub(super) async fn compare_keys(
     source: &Source,
     kv: &Client,
-    revision: u64,
+    revision: Revision,
     keys: BTreeSet<Bytes>,
 ) -> Result<(), Failure> {
     let compared = keys.into_iter().map(async |key| {

@@ -8,6 +8,7 @@ use etcd_wire::messages::AlarmAction;
 use futures::FutureExt as _;
 use kv_backup::snapshot::counts;
 use kv_client::{Client, Effect, Error, ErrorKind};
+use kv_types::Revision;
 use kv_types::units::{Warning, show_duration};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Child;
@@ -78,13 +79,13 @@ struct Attempt {
     fence: Fence,
     since: Instant,
     /// The revision, and whether authentication gets enabled, once the commit may have been sent.
-    commit: Option<(u64, bool)>,
+    commit: Option<(Revision, bool)>,
     _watchdog: Option<Child>,
 }
 
 /// The result of a cut-over.
 pub(super) struct Switched {
-    pub(super) revision: u64,
+    pub(super) revision: Revision,
     pub(super) pause: Duration,
 }
 

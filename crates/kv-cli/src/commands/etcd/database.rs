@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use etcd_wire::{backend::Backend, bolt::Database};
-use kv_client::tools::{Copy, FIRST_REVISION, ImportError};
-use kv_types::{ChangeLog, units::Warning};
+use kv_client::tools::{Copy, ImportError};
+use kv_types::{ChangeLog, Revision, units::Warning};
 
 use crate::failure::Failure;
 use crate::output::{Print as _, narrate};
@@ -83,7 +83,7 @@ pub(crate) fn open(path: &Path) -> Option<File> {
 }
 
 /// Reads everything that an import would, and returns the revision.
-pub(crate) async fn check(file: File, name: &str) -> Result<u64, Failure> {
+pub(crate) async fn check(file: File, name: &str) -> Result<Revision, Failure> {
     let (revision, _hash) = read(name, move || read_backend(file)?.fingerprint()).await?;
     Ok(revision)
 }
@@ -107,7 +107,7 @@ impl Verified {
 impl Checked {
     /// Copies the leases and the changes that the cluster does not have yet.
     pub(super) async fn copy(self, copy: &mut Copy) -> Result<(), Failure> {
-        if copy.revision() != FIRST_REVISION {
+        if copy.revision() != Revision::FIRST {
             narrate(&format!("resuming an interrupted import after revision {}", copy.revision()));
         }
         let progress = Progress::new(None);

@@ -10,7 +10,7 @@ use etcd_wire::{
 };
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use kv_client::tools::Copy;
-use kv_types::Change;
+use kv_types::{Change, LeaseId, Revision};
 use tokio::time::{sleep, timeout};
 
 use super::source::Source;
@@ -33,9 +33,9 @@ pub(super) struct Follower<'a> {
     fragments: Vec<Event>,
     recent: VecDeque<Bytes>,
     /// The copied leases that etcd no longer listed, and that no later event refers to.
-    ended_leases: BTreeSet<u64>,
+    ended_leases: BTreeSet<LeaseId>,
     /// The first revision for which etcd has sent no event.
-    pub(super) gap: Option<u64>,
+    pub(super) gap: Option<Revision>,
 }
 
 impl<'a> Follower<'a> {
@@ -44,7 +44,7 @@ impl<'a> Follower<'a> {
         Self { source, copy, watch: None, fragments, recent, ended_leases, gap: None }
     }
 
-    pub(super) const fn revision(&self) -> u64 {
+    pub(super) const fn revision(&self) -> Revision {
         self.copy.revision()
     }
 
@@ -73,11 +73,11 @@ impl<'a> Follower<'a> {
         }
     }
 
-    pub(super) fn report_lag(&self, theirs: u64) {
+    pub(super) fn report_lag(&self, theirs: Revision) {
         narrate(&format!(
             "at revision {}, {} behind",
             self.revision(),
-            theirs.saturating_sub(self.revision())
+            theirs.since(self.revision())
         ));
     }
 
@@ -148,12 +148,12 @@ impl<'a> Follower<'a> {
     /// Stores events, which must form complete revisions.
     async fn store(&mut self, events: Vec<Event>) -> Result<(), Failure> {
         const DELETE: i32 = 1;
-        let mut revisions = BTreeMap::<u64, BTreeMap<Bytes, Change>>::new();
+        let mut revisions = BTreeMap::<Revision, BTreeMap<Bytes, Change>>::new();
         let mut leases = BTreeSet::new();
         for Event { kind, kv, .. } in events {
             let Some(item) = kv.map(kv_types::KeyValue::from) else { continue };
             let (revision, key) = (item.mod_revision, item.key.clone());
-            if item.lease > 0 {
+            if item.lease != LeaseId::NONE {
                 leases.insert(item.lease);
                 self.ended_leases.remove(&item.lease);
             }
@@ -164,17 +164,19 @@ impl<'a> Follower<'a> {
             revisions.entry(revision).or_default().insert(key, change);
         }
         self.add_leases(leases).await?;
-        for (expected, (revision, changes)) in (self.revision() + 1..).zip(revisions) {
+        for (expected, (revision, changes)) in
+            (self.revision().0 + 1..).map(Revision).zip(revisions)
+        {
             if revision != expected {
                 self.gap.get_or_insert(expected);
             }
             self.copy.add(changes.into_values().collect()).await?;
         }
-        Ok(self.copy.store(0).await?)
+        Ok(self.copy.store(Revision::ZERO).await?)
     }
 
     /// Copies those of the leases that are new and still exist.
-    async fn add_leases(&self, ids: BTreeSet<u64>) -> Result<(), Failure> {
+    async fn add_leases(&self, ids: BTreeSet<LeaseId>) -> Result<(), Failure> {
         let new = stream::iter(ids.into_iter().filter(|id| !self.copy.has_lease(*id)));
         let added = new.map(async |id| match self.source.clone().lease_ttl(id).await? {
             Some(ttl) => Ok(self.copy.add_lease(id, ttl).await?),

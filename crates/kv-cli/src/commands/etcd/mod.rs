@@ -25,11 +25,11 @@ use futures::future::OptionFuture;
 use kv_backup::snapshot::Input;
 use kv_client::{
     Client,
-    tools::{Copy, FIRST_REVISION, HOLD_TTL},
+    tools::{Copy, HOLD_TTL},
 };
 use kv_formats::jsonl::Object;
 use kv_types::{
-    LEASE_HOLD,
+    LEASE_HOLD, Revision,
     units::{counted, show_duration},
 };
 
@@ -44,8 +44,8 @@ use crate::failure::Failure;
 use crate::output::{Output, narrate};
 
 enum Outcome {
-    Copied { revision: u64 },
-    Equal { revision: u64, keys: u64 },
+    Copied { revision: Revision },
+    Equal { revision: Revision, keys: u64 },
     Switched(Switched),
 }
 
@@ -225,7 +225,7 @@ impl<'a> Import<'a> {
         let Self { global, args, ref kv, ref mut copy, ref marker, .. } = *self;
         check_distinct(kv, source).await?;
         let revision = copy.revision();
-        let resumes = revision != FIRST_REVISION
+        let resumes = revision != Revision::FIRST
             && !marker.is_set()
             && args.follow
             && source.revision().await? >= revision
@@ -280,8 +280,8 @@ async fn check_distinct(kv: &Client, source: &mut Source) -> Result<(), Failure>
 }
 
 /// Refuses a cluster that has been written to, except by an interrupted import.
-fn check_new(revision: u64, marker: &Marker) -> Result<(), Failure> {
-    if revision == FIRST_REVISION || marker.is_set() {
+fn check_new(revision: Revision, marker: &Marker) -> Result<(), Failure> {
+    if revision == Revision::FIRST || marker.is_set() {
         return Ok(());
     }
     Err(Failure::refused(
@@ -291,7 +291,7 @@ fn check_new(revision: u64, marker: &Marker) -> Result<(), Failure> {
 }
 
 fn print_result(output: &mut Output, outcome: &Outcome) -> Result<(), Failure> {
-    let at = |revision: u64| Object::new().with("revision", revision);
+    let at = |revision: Revision| Object::new().with("revision", revision.0);
     let (object, text) = match *outcome {
         Outcome::Copied { revision } => (at(revision), format!("copied up to revision {revision}")),
         Outcome::Equal { revision, keys } => (

@@ -27,7 +27,7 @@ use kv_net::{
     Io,
     tls::{Identity, TlsConnector, TlsError},
 };
-use kv_types::{KeyRange, KeyValue};
+use kv_types::{KeyRange, KeyValue, LeaseId, Revision};
 use tokio::time::timeout;
 
 use crate::args::FromEtcd;
@@ -73,11 +73,11 @@ fn is_auth_disabled(error: &CallError) -> bool {
 }
 
 /// Returns the current revision. Afterwards, the member has applied all acknowledged writes.
-async fn read_revision(channel: &Channel) -> Result<u64, CallError> {
+async fn read_revision(channel: &Channel) -> Result<Revision, CallError> {
     let request =
         RangeRequest { key: Bytes::from_static(ALL), count_only: true, ..RangeRequest::default() };
     let response: RangeResponse = channel.ask("etcdserverpb.KV/Range", &request).await?;
-    Ok(response.header.unwrap_or_default().revision.cast_unsigned())
+    Ok(Revision(response.header.unwrap_or_default().revision.cast_unsigned()))
 }
 
 impl Source {
@@ -231,7 +231,7 @@ impl Source {
     /// Returns the first keys of a range, as of `revision`.
     pub(super) async fn keys(
         &mut self,
-        revision: u64,
+        revision: Revision,
         range: &KeyRange,
         limit: usize,
     ) -> Result<Vec<KeyValue>, Failure> {
@@ -239,7 +239,7 @@ impl Source {
             key: range.start.clone().max(Bytes::from_static(ALL)),
             range_end: range.end.clone().unwrap_or(Bytes::from_static(ALL)),
             limit: i64::try_from(limit).unwrap_or(i64::MAX),
-            revision: revision.cast_signed(),
+            revision: revision.0.cast_signed(),
             ..RangeRequest::default()
         };
         let response: RangeResponse =
@@ -248,7 +248,7 @@ impl Source {
     }
 
     /// Returns etcd's current revision.
-    pub(super) async fn revision(&mut self) -> Result<u64, Failure> {
+    pub(super) async fn revision(&mut self) -> Result<Revision, Failure> {
         self.with(read_revision).await
     }
 
@@ -342,11 +342,14 @@ impl Source {
         None
     }
 
-    pub(super) async fn watch(&mut self, from: u64) -> Result<Answers<WatchResponse>, Failure> {
+    pub(super) async fn watch(
+        &mut self,
+        from: Revision,
+    ) -> Result<Answers<WatchResponse>, Failure> {
         let create = WatchCreateRequest {
             key: Bytes::from_static(ALL),
             range_end: Bytes::from_static(ALL),
-            start_revision: from.cast_signed(),
+            start_revision: from.0.cast_signed(),
             fragment: true,
             ..WatchCreateRequest::default()
         };
@@ -360,8 +363,8 @@ impl Source {
     }
 
     /// Returns the TTL of a lease, or `None` if it no longer exists.
-    pub(super) async fn lease_ttl(&mut self, id: u64) -> Result<Option<Duration>, Failure> {
-        let request = LeaseTimeToLiveRequest { id: id.cast_signed(), keys: false };
+    pub(super) async fn lease_ttl(&mut self, id: LeaseId) -> Result<Option<Duration>, Failure> {
+        let request = LeaseTimeToLiveRequest { id: id.0.cast_signed(), keys: false };
         let method = "etcdserverpb.Lease/LeaseTimeToLive";
         let response: LeaseTimeToLiveResponse =
             self.with(async |channel| channel.ask(method, &request).await).await?;
@@ -370,7 +373,7 @@ impl Source {
         Ok((response.granted_ttl > 0).then_some(granted))
     }
 
-    pub(super) async fn leases(&mut self) -> Result<BTreeSet<u64>, Failure> {
+    pub(super) async fn leases(&mut self) -> Result<BTreeSet<LeaseId>, Failure> {
         let method = "etcdserverpb.Lease/LeaseLeases";
         let response: LeaseLeasesResponse = self
             .with(async |channel| {
@@ -378,7 +381,7 @@ impl Source {
                 channel.ask(method, &Nothing {}).await
             })
             .await?;
-        Ok(response.leases.into_iter().map(|it| it.id.cast_unsigned()).collect())
+        Ok(response.leases.into_iter().map(|it| LeaseId(it.id.cast_unsigned())).collect())
     }
 }
 

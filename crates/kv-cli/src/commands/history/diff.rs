@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kv_client::tools::Point;
-use kv_types::{Change, KeyValue};
+use kv_types::{Change, KeyValue, Revision};
 
 use super::source::{History, Stamps};
 use crate::args::{Diff, Format, Global};
@@ -25,7 +25,7 @@ pub(crate) async fn diff(global: &Global, args: &Diff) -> Result<(), Failure> {
     let from = match (args.from, args.since) {
         (Some(from), _) => history.revision_of(from).await?,
         (None, Some(since)) => match history.point(since).await {
-            Point::Revision(revision) => revision.saturating_sub(1).max(1),
+            Point::Revision(revision) => (revision - 1).max(Revision::FIRST),
             Point::Time(time) => history.revision_before(time).await?,
         },
         (None, None) => return Err(Failure::usage("no revision was given", "kvctl diff --help")),
@@ -45,7 +45,7 @@ pub(crate) async fn diff(global: &Global, args: &Diff) -> Result<(), Failure> {
             "give the older revision first: kvctl diff OLDER [NEWER]",
         ));
     }
-    let (mut changed, progress) = (BTreeMap::new(), Progress::new(Some(to - from)));
+    let (mut changed, progress) = (BTreeMap::new(), Progress::new(Some(to.since(from))));
     let keep_last = |change: Change, _stamp| {
         changed.insert(change.key.clone(), change);
         Ok(())

@@ -39,7 +39,7 @@ pub(super) async fn period(history: &History, deletion: &Deletion) -> Result<Per
         }
         Ok(())
     };
-    let progress = Progress::new(Some(seen - oldest));
+    let progress = Progress::new(Some(seen.since(oldest)));
     history.replay(&range, (oldest, seen), Stamps::Unneeded, progress, follow).await?;
     if begun.is_some() {
         let hint = "wait until it is gone, since its controller would delete the objects again";

@@ -1,7 +1,7 @@
 //! `log`: the changes to keys, with their time and author.
 
 use kv_client::{ErrorKind, Stamp, tools::Point};
-use kv_types::{Change, units::Warning};
+use kv_types::{Change, Revision, units::Warning};
 
 use super::previous::Previous;
 use super::selection::Selection;
@@ -56,7 +56,7 @@ pub(crate) async fn log(global: &Global, args: &Log) -> Result<(), Failure> {
     }
     let mut after = oldest;
     if let Some(since) = since {
-        after = start(&history, *since, oldest).await?.max(1);
+        after = start(&history, *since, oldest).await?.max(Revision::FIRST);
     } else if let Some(key) = selection.range.single_key()
         && let Some(found) = history.values(&[(key, oldest)]).await?.get(0)?
         && found.mod_revision <= upto
@@ -89,10 +89,10 @@ pub(crate) async fn log(global: &Global, args: &Log) -> Result<(), Failure> {
 }
 
 /// Returns the revision before the first one to print. If the history starts later than `since`, warns and returns its start.
-async fn start(history: &History, since: When, oldest: u64) -> Result<u64, Failure> {
+async fn start(history: &History, since: When, oldest: Revision) -> Result<Revision, Failure> {
     let warning = match (history.point(since).await, history) {
-        (Point::Revision(revision), _) if revision > oldest || oldest == 1 => {
-            return Ok(revision.saturating_sub(1));
+        (Point::Revision(revision), _) if revision > oldest || oldest == Revision::FIRST => {
+            return Ok(revision - 1);
         }
         (Point::Revision(_), History::Backup(_)) => {
             format!("the backup starts after revision {oldest}")

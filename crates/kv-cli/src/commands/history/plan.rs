@@ -11,7 +11,7 @@ use kv_backup::{continuous::Values, lease_ttls};
 use kv_client::{Client, ErrorKind, Stamp, transaction as txn};
 use kv_formats::kubernetes::is_being_deleted;
 use kv_types::{
-    Change, KeyValue,
+    Change, KeyValue, LeaseId, Revision,
     revert::{self, Verdict},
     units::{Warning, counted},
 };
@@ -33,23 +33,23 @@ const TERMINATING_SHOWN: u64 = 5;
 #[derive(Clone, Copy)]
 pub(super) struct Period {
     /// The revision before the first one to undo.
-    pub(super) after: u64,
+    pub(super) after: Revision,
     /// The last revision to undo.
-    pub(super) until: u64,
+    pub(super) until: Revision,
     /// The current revision.
-    pub(super) seen: u64,
+    pub(super) seen: Revision,
 }
 
 /// A key that has a change to undo.
 struct Damage {
     /// The revision before its latest uninterrupted run of such changes.
-    good: u64,
+    good: Revision,
     /// Whether another change has followed them.
     is_superseded: bool,
     /// Its current `mod_revision`, or 0 if it does not exist.
-    current: u64,
+    current: Revision,
     /// The revisions of its first and its last change to undo.
-    changes: (u64, u64),
+    changes: (Revision, Revision),
 }
 
 /// The writes of a revert.
@@ -58,7 +58,7 @@ pub(super) struct Plan {
     /// The old items, in the order of `damaged`.
     old: Values,
     /// The indexes of the keys to write, each with its new lease, and whether it grows.
-    steps: Vec<(usize, u64, bool)>,
+    steps: Vec<(usize, LeaseId, bool)>,
     /// The writes of Kubernetes' objects, which are not among `steps`.
     pub(super) objects: Objects,
     /// Whether a selected change stays.
@@ -122,10 +122,14 @@ pub(super) async fn plan(
         exceptions: Exceptions::default(),
     };
     let (mut steps, mut fates) = (Vec::new(), Vec::with_capacity(damaged.len()));
-    let (mut objects, mut revisions) = (Objects::new(), None::<(u64, u64)>);
+    let (mut objects, mut revisions) = (Objects::new(), None::<(Revision, Revision)>);
     for (first, part) in (0..).step_by(READS_MAX).zip(damaged.chunks(READS_MAX)) {
         let now = part.iter().map(|(key, damage)| async move {
-            if damage.current == 0 { Ok(None) } else { read(kv, key, period.seen).await }
+            if damage.current == Revision::ZERO {
+                Ok(None)
+            } else {
+                read(kv, key, period.seen).await
+            }
         });
         let now: Vec<_> = stream::iter(now).buffered(READS_MAX).try_collect().await?;
         let then = (first..first + part.len())
@@ -154,7 +158,7 @@ pub(super) async fn plan(
                 let (first, last) = damage.changes;
                 revisions =
                     Some(revisions.map_or((first, last), |it| (it.0.min(first), it.1.max(last))));
-                let created = then.as_ref().map_or(0, |it| it.create_revision);
+                let created = then.as_ref().map_or(Revision::ZERO, |it| it.create_revision);
                 let step =
                     Step { key, current: damage.current, value: then.map(|it| it.value), lease };
                 if !objects.take(&step, now.as_ref().map(|it| &*it.value), created)? {
@@ -187,7 +191,7 @@ async fn survey(
     let Period { after, until, seen } = period;
     let mut damaged = BTreeMap::<Box<[u8]>, Damage>::new();
     let note = |Change { revision, key, now, .. }, stamp: Stamp| {
-        let current = now.map_or(0, |now| now.mod_revision);
+        let current = now.map_or(Revision::ZERO, |now| now.mod_revision);
         let is_selected = revision <= until && selection.matches_author(&stamp);
         match damaged.get_mut(&*key) {
             Some(damage) => {
@@ -213,7 +217,7 @@ async fn survey(
         Ok(())
     };
     let stamps = if selection.has_author() { Stamps::Needed } else { Stamps::Unneeded };
-    let progress = Progress::new(Some(seen - after));
+    let progress = Progress::new(Some(seen.since(after)));
     history.replay(&selection.range, (after, seen), stamps, progress, note).await?;
     Ok(damaged)
 }
@@ -233,7 +237,7 @@ struct Planner<'a> {
     kv: &'a Client,
     preview: Preview<'a>,
     is_permanent: bool,
-    leases: BTreeMap<u64, Lease>,
+    leases: BTreeMap<LeaseId, Lease>,
     exceptions: Exceptions,
 }
 
@@ -242,8 +246,8 @@ impl Planner<'_> {
         &mut self,
         items: impl Iterator<Item = &KeyValue>,
     ) -> Result<(), Failure> {
-        let is_new = |lease: &u64| *lease != 0 && !self.leases.contains_key(lease);
-        let leases: BTreeSet<u64> = items.map(|it| it.lease).filter(is_new).collect();
+        let is_new = |lease: &LeaseId| *lease != LeaseId::NONE && !self.leases.contains_key(lease);
+        let leases: BTreeSet<LeaseId> = items.map(|it| it.lease).filter(is_new).collect();
         let live = lease_ttls(self.kv, leases.clone()).await.map_err(Failure::Read)?;
         let state =
             |lease| (lease, if live.contains_key(&lease) { Lease::Live } else { Lease::Missing });
@@ -257,7 +261,7 @@ impl Planner<'_> {
     }
 
     /// Returns whether the user may attach `key` to a lease. One refusal would fail the whole transaction.
-    async fn may_use(&mut self, lease: u64, key: &Bytes) -> bool {
+    async fn may_use(&mut self, lease: LeaseId, key: &Bytes) -> bool {
         if let Some(known @ (Lease::Usable | Lease::Foreign)) = self.leases.get(&lease) {
             return *known == Lease::Usable;
         }
@@ -293,7 +297,7 @@ impl Planner<'_> {
                 return self.preview.push("keep", key, now.as_ref(), None).map(|()| Fate::Kept);
             }
         };
-        if lease != 0 && !self.may_use(lease, key).await {
+        if lease != LeaseId::NONE && !self.may_use(lease, key).await {
             self.exceptions.foreign += 1;
             return Ok(Fate::Kept);
         }

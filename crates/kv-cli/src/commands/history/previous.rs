@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_backup::continuous::Values;
-use kv_types::{Change, units::Warning};
+use kv_types::{Change, Revision, units::Warning};
 
 use super::selection::Selection;
 use super::source::{History, Stamps};
@@ -30,9 +30,9 @@ impl Previous {
     pub(super) async fn load(
         history: &History,
         selection: &Selection,
-        (after, upto): (u64, u64),
+        (after, upto): (Revision, Revision),
     ) -> Result<Self, Failure> {
-        let mut keys = BTreeMap::<Box<[u8]>, u64>::new();
+        let mut keys = BTreeMap::<Box<[u8]>, Revision>::new();
         let find = |Change { key, now, .. }, stamp| {
             if let Some(now) = now.filter(|it| it.version > 1)
                 && selection.matches_key(&key)
@@ -40,7 +40,7 @@ impl Previous {
             {
                 // A key that was created within the period needs no read.
                 keys.entry(key[..].into()).or_insert(if now.create_revision > after {
-                    0
+                    Revision::ZERO
                 } else {
                     after
                 });
@@ -48,7 +48,7 @@ impl Previous {
             Ok(())
         };
         let stamps = if selection.has_author() { Stamps::Needed } else { Stamps::Unneeded };
-        let progress = Progress::new(Some(upto.saturating_sub(after)));
+        let progress = Progress::new(Some(upto.since(after)));
         history.replay(&selection.range, (after, upto), stamps, progress, find).await?;
         let wanted = Vec::from_iter(keys.iter().map(|(key, at)| (&**key, *at)));
         // A backup's changes can be listed even if its snapshots are damaged.

@@ -2,7 +2,7 @@
 
 use kv_client::{Client, Effect, Error, ErrorKind, tools::Point, transaction as txn};
 use kv_formats::jsonl::Object;
-use kv_types::{KeyRange, Relation, units::counted};
+use kv_types::{KeyRange, Relation, Revision, units::counted};
 
 use super::kubernetes;
 use super::plan::{Period, Plan, plan};
@@ -75,7 +75,7 @@ pub(crate) async fn revert(global: &Global, args: &Revert) -> Result<(), Failure
     // The user expects a whole range to be as it was, but undoing some changes does not concern the other keys.
     let is_whole = args.to.is_some() && !selection.is_filtered();
     let revision = match args.in_batches {
-        _ if plan.len() == 0 => 0,
+        _ if plan.len() == 0 => Revision::ZERO,
         true => apply_in_batches(&kv, &mut plan).await?,
         false => apply(&kv, is_whole.then_some((selection.range, period.seen)), &mut plan).await?,
     };
@@ -88,8 +88,8 @@ pub(crate) async fn revert(global: &Global, args: &Revert) -> Result<(), Failure
     }
     let revision = revision.max(objects.revision);
     if output.format() == Format::Json {
-        let done = Object::new().with("type", "reverted").with("keys", count).with("to", to);
-        output.line(&done.with("revision", revision).to_line())?;
+        let done = Object::new().with("type", "reverted").with("keys", count).with("to", to.0);
+        output.line(&done.with("revision", revision.0).to_line())?;
     } else {
         narrate(&format!("reverted {what}, at revision {revision}"));
     }
@@ -106,7 +106,7 @@ async fn period(
     };
     let after = match history.point(start).await {
         Point::Revision(revision) if args.to.is_some() => revision,
-        Point::Revision(revision) => revision.saturating_sub(1).max(1),
+        Point::Revision(revision) => (revision - 1).max(Revision::FIRST),
         Point::Time(time) => {
             let revision = match args.to {
                 Some(_) => history.revision_at(time).await?,
@@ -114,7 +114,7 @@ async fn period(
             };
             // A time of day that is a little late means yesterday.
             let time = format_time(time);
-            if revision == 1 && !selection.has_author() {
+            if revision == Revision::FIRST && !selection.has_author() {
                 let hint = "check the time and the time zone; to delete the keys, pass --to 1";
                 return Err(Failure::usage(format!("the store was still empty at {time}"), hint));
             }
@@ -157,9 +157,9 @@ fn batch(
 /// Applies all steps in one transaction, unless one of their keys has changed, or any in `unchanged` since its revision.
 async fn apply(
     kv: &Client,
-    unchanged: Option<(KeyRange, u64)>,
+    unchanged: Option<(KeyRange, Revision)>,
     plan: &mut Plan,
-) -> Result<u64, Failure> {
+) -> Result<Revision, Failure> {
     let steps = batch(plan, 0, usize::MAX, ATOMIC_BYTES_MAX)?;
     if steps.len() < plan.len() {
         let message = format!(
@@ -177,7 +177,7 @@ async fn apply(
     // deleted keys into the transaction. Deletes of other keys are harmless: the revert does not write them.
     let no_puts =
         unchanged.map(|(range, seen)| txn::each_of(range).revision_is(Relation::Less, seen + 1));
-    let guarded = steps.iter().filter(|step| no_puts.is_none() || step.current != 0);
+    let guarded = steps.iter().filter(|step| no_puts.is_none() || step.current != Revision::ZERO);
     let revert = kv.txn().when(guarded.map(Step::guard)).when(no_puts);
     match revert.then(steps.iter().map(Step::operation)).commit().await {
         Ok(committed) if committed.succeeded => Ok(committed.revision),
@@ -188,9 +188,9 @@ async fn apply(
 }
 
 /// Applies the steps in several transactions, and stops at the first one whose keys have changed.
-async fn apply_in_batches(kv: &Client, plan: &mut Plan) -> Result<u64, Failure> {
+async fn apply_in_batches(kv: &Client, plan: &mut Plan) -> Result<Revision, Failure> {
     plan.shrink_first();
-    let (mut done, mut keys_max, mut revision) = (0, BATCH_KEYS, 0);
+    let (mut done, mut keys_max, mut revision) = (0, BATCH_KEYS, Revision::ZERO);
     while done < plan.len() {
         let batch = batch(plan, done, keys_max, BATCH_BYTES)?;
         let revert =

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kv_backup::lease_ttls;
 use kv_client::{Client, only};
-use kv_types::Change;
 use kv_types::revert::{self, Verdict};
+use kv_types::{Change, LeaseId, Revision};
 
 use super::source::{History, Stamps};
 use super::splits::{Fate, refuse_splits};
@@ -34,13 +34,13 @@ pub(crate) async fn old_value(
     };
     let current = kv.get(key).await.map_err(Failure::Read)?;
     if put.ttl.is_none() && put.lease.is_none() {
-        let leases = BTreeSet::from_iter((old.lease != 0).then_some(old.lease));
+        let leases = BTreeSet::from_iter((old.lease != LeaseId::NONE).then_some(old.lease));
         let has_ended =
             !lease_ttls(kv, leases).await.map_err(Failure::Read)?.contains_key(&old.lease);
-        put.keep_lease = current.as_ref().is_some_and(|it| it.lease != 0);
+        put.keep_lease = current.as_ref().is_some_and(|it| it.lease != LeaseId::NONE);
         match revert::plan(key, current.as_ref(), Some(&old), has_ended) {
             _ if put.keep_lease => {}
-            Verdict::Write { lease, .. } => put.lease = (lease != 0).then_some(lease),
+            Verdict::Write { lease, .. } => put.lease = (lease != LeaseId::NONE).then_some(lease),
             Verdict::Expired | Verdict::Lock if !put.liberties.permanent => {
                 return Err(Failure::usage(
                     "the value had a lease, which has ended or is not yours; nothing was changed",
@@ -57,7 +57,7 @@ pub(crate) async fn old_value(
 }
 
 /// Fails if a transaction after `revision` has changed `key` together with another one.
-async fn check_splits(history: &History, key: &Bytes, revision: u64) -> Result<(), Failure> {
+async fn check_splits(history: &History, key: &Bytes, revision: Revision) -> Result<(), Failure> {
     let (range, newest, mut periods) = (only(key.clone()), history.newest().await?, Vec::new());
     let extend = |Change { revision, .. }, _stamp| {
         add_revision(&mut periods, revision);
@@ -67,14 +67,14 @@ async fn check_splits(history: &History, key: &Bytes, revision: u64) -> Result<(
         .replay(&range, (revision, newest), Stamps::Unneeded, Progress::new(None), extend)
         .await?;
     let fate_of = |other: &[u8], _revision| {
-        if other == key { Fate::Written { lease: 0 } } else { Fate::Kept }
+        if other == key { Fate::Written { lease: LeaseId::NONE } } else { Fate::Kept }
     };
     refuse_splits(history, &range, &periods, fate_of).await
 }
 
-fn add_revision(periods: &mut Vec<(u64, u64)>, revision: u64) {
+fn add_revision(periods: &mut Vec<(Revision, Revision)>, revision: Revision) {
     match periods.last_mut() {
-        Some((_, last)) if revision - *last <= GAP_MAX => *last = revision,
+        Some((_, last)) if revision.since(*last) <= GAP_MAX => *last = revision,
         Some(_) | None => periods.push((revision, revision)),
     }
 }
@@ -86,9 +86,12 @@ mod tests {
     #[test]
     fn history_between_distant_changes_is_not_read() {
         let mut periods = Vec::new();
-        for revision in [5, 7, 1_000_000] {
+        for revision in [5, 7, 1_000_000].map(Revision) {
             add_revision(&mut periods, revision);
         }
-        assert_eq!(periods, [(5, 7), (1_000_000, 1_000_000)]);
+        assert_eq!(
+            periods,
+            [(Revision(5), Revision(7)), (Revision(1_000_000), Revision(1_000_000))]
+        );
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_backup::continuous::{self, Destination, Values};
 use kv_client::{Client, Consistency, Error, ErrorKind, Stamp, WatchEvent, tools::Point};
-use kv_types::{Change, KeyRange, KeyValue, STAMPS_MAX};
+use kv_types::{Change, KeyRange, KeyValue, Revision, STAMPS_MAX};
 
 use crate::args::{FromBackup, Global};
 use crate::commands::client;
@@ -70,26 +70,28 @@ impl History {
         Ok(Self::Both(backup, kv.clone()))
     }
 
-    pub(crate) async fn newest(&self) -> Result<u64, Failure> {
+    pub(crate) async fn newest(&self) -> Result<Revision, Failure> {
         match self {
             Self::Cluster(kv) | Self::Both(_, kv) => kv.revision().await.map_err(Failure::Read),
             Self::Backup(backup) => Ok(backup.newest),
         }
     }
 
-    pub(super) async fn oldest(&self, range: &KeyRange) -> Result<u64, Failure> {
+    pub(super) async fn oldest(&self, range: &KeyRange) -> Result<Revision, Failure> {
         match self {
             Self::Backup(backup) | Self::Both(backup, _) => Ok(backup.oldest),
             // If the first revision cannot be read, the error names the oldest one that can.
-            Self::Cluster(kv) => match kv.range(range.clone()).limit(1).keys_only().at(1).await {
-                Ok(_) => Ok(1),
-                Err(error) => error.oldest_revision().ok_or(Failure::Read(error)),
-            },
+            Self::Cluster(kv) => {
+                match kv.range(range.clone()).limit(1).keys_only().at(Revision::FIRST).await {
+                    Ok(_) => Ok(Revision::FIRST),
+                    Err(error) => error.oldest_revision().ok_or(Failure::Read(error)),
+                }
+            }
         }
     }
 
     /// Returns the oldest revision from which every later one can be read.
-    pub(super) async fn oldest_without_gap(&self, range: &KeyRange) -> Result<u64, Failure> {
+    pub(super) async fn oldest_without_gap(&self, range: &KeyRange) -> Result<Revision, Failure> {
         match self {
             Self::Backup(backup) | Self::Both(backup, _) => Ok(backup.after_gap),
             Self::Cluster(_) => self.oldest(range).await,
@@ -97,7 +99,7 @@ impl History {
     }
 
     /// Fails if the cluster cannot read a revision. A backup reports that when it is asked for it.
-    pub(super) async fn check(&self, range: &KeyRange, revision: u64) -> Result<(), Failure> {
+    pub(super) async fn check(&self, range: &KeyRange, revision: Revision) -> Result<(), Failure> {
         let kv = match self {
             Self::Cluster(kv) => kv,
             Self::Both(backup, kv) if revision > backup.newest => kv,
@@ -108,7 +110,11 @@ impl History {
     }
 
     /// Returns whether `range` is known to have no key at a revision.
-    pub(super) async fn is_empty(&self, range: &KeyRange, revision: u64) -> Result<bool, Failure> {
+    pub(super) async fn is_empty(
+        &self,
+        range: &KeyRange,
+        revision: Revision,
+    ) -> Result<bool, Failure> {
         let kv = match self {
             Self::Backup(backup) => return Ok(!backup.mentions(range, revision).await?),
             Self::Cluster(kv) | Self::Both(_, kv) => kv,
@@ -125,7 +131,7 @@ impl History {
     }
 
     /// Returns the last revision at or before `when`.
-    pub(crate) async fn revision_of(&self, when: When) -> Result<u64, Failure> {
+    pub(crate) async fn revision_of(&self, when: When) -> Result<Revision, Failure> {
         match self.point(when).await {
             Point::Revision(revision) => Ok(revision),
             Point::Time(time) => self.revision_at(time).await,
@@ -133,11 +139,11 @@ impl History {
     }
 
     /// Returns the last revision before a time.
-    pub(super) async fn revision_before(&self, time: SystemTime) -> Result<u64, Failure> {
+    pub(super) async fn revision_before(&self, time: SystemTime) -> Result<Revision, Failure> {
         self.revision_at(time.checked_sub(Duration::from_millis(1)).unwrap_or(time)).await
     }
 
-    pub(super) async fn revision_at(&self, time: SystemTime) -> Result<u64, Failure> {
+    pub(super) async fn revision_at(&self, time: SystemTime) -> Result<Revision, Failure> {
         match self {
             Self::Cluster(kv) => kv.revision_at(time).await.map_err(Failure::Read),
             Self::Backup(backup) => Ok(backup.revision_at(time).await?),
@@ -154,7 +160,7 @@ impl History {
     pub(super) async fn replay(
         &self,
         range: &KeyRange,
-        (mut after, upto): (u64, u64),
+        (mut after, upto): (Revision, Revision),
         stamps: Stamps,
         progress: Progress,
         mut each: impl FnMut(Change, Stamp) -> Result<(), Failure>,
@@ -178,10 +184,10 @@ impl History {
     }
 
     /// Returns each key as it was at the revision beside it. Keys must be sorted and distinct; those with revision 0 are skipped.
-    pub(crate) async fn values(&self, keys: &[(&[u8], u64)]) -> Result<Values, Failure> {
+    pub(crate) async fn values(&self, keys: &[(&[u8], Revision)]) -> Result<Values, Failure> {
         let (saved_until, kv) = match self {
             Self::Backup(backup) => return Ok(backup.values(keys).await?),
-            Self::Cluster(kv) => (0, kv),
+            Self::Cluster(kv) => (Revision::ZERO, kv),
             Self::Both(backup, kv) => (backup.newest, kv),
         };
         let mut values = match self {
@@ -189,8 +195,9 @@ impl History {
                 backup.values(keys).await?
             }
             Self::Both(backup, _) => {
-                let saved =
-                    keys.iter().map(|&(key, at)| (key, if at <= saved_until { at } else { 0 }));
+                let saved = keys
+                    .iter()
+                    .map(|&(key, at)| (key, if at <= saved_until { at } else { Revision::ZERO }));
                 backup.values(&saved.collect::<Vec<_>>()).await?
             }
             Self::Backup(_) | Self::Cluster(_) => Values::new(keys.len()),
@@ -210,7 +217,7 @@ impl History {
 pub(super) async fn read(
     kv: &Client,
     key: &[u8],
-    revision: u64,
+    revision: Revision,
 ) -> Result<Option<KeyValue>, Failure> {
     kv.get(key).at(revision).consistency(Consistency::Session).await.map_err(Failure::Read)
 }
@@ -218,7 +225,7 @@ pub(super) async fn read(
 async fn watch(
     kv: &Client,
     range: KeyRange,
-    (after, upto): (u64, u64),
+    (after, upto): (Revision, Revision),
     stamps: Stamps,
     progress: Progress,
     mut each: impl FnMut(Change, Stamp) -> Result<(), Failure>,
@@ -245,7 +252,7 @@ async fn watch(
                 .try_for_each(|change| each(change, found.next().unwrap_or_default()))?;
             bytes = 0;
         }
-        progress.show(seen - after, count, "changes");
+        progress.show(seen.since(after), count, "changes");
         if seen == upto {
             return Ok(());
         }
@@ -272,7 +279,7 @@ pub(crate) fn suggest_backup<T>(
 pub(crate) async fn deleted_since(
     kv: &Client,
     range: &KeyRange,
-    after: u64,
+    after: Revision,
     wanted: impl Fn(&Bytes) -> bool,
 ) -> Result<(BTreeSet<Bytes>, bool), Failure> {
     let (history, mut deleted) = (History::Cluster(kv.clone()), BTreeSet::new());
@@ -284,12 +291,13 @@ pub(crate) async fn deleted_since(
     history.replay(range, period, Stamps::Unneeded, Progress::new(None), note).await?;
     Ok((
         deleted,
-        period.0 <= after.max(1) || unless_denied(follows_takeover(kv, after, period.0).await)?,
+        period.0 <= after.max(Revision::FIRST)
+            || unless_denied(follows_takeover(kv, after, period.0).await)?,
     ))
 }
 
 /// Returns whether a takeover has skipped from revision `after` to `revision`. Unlike a write, that leaves no time.
-async fn follows_takeover(kv: &Client, after: u64, revision: u64) -> Result<bool, Error> {
+async fn follows_takeover(kv: &Client, after: Revision, revision: Revision) -> Result<bool, Error> {
     let incarnation = kv.backups().await?.incarnation;
     let stamps = kv.stamps_of([revision]).await?;
     Ok(incarnation.is_some_and(|it| it.parent_revision == after)

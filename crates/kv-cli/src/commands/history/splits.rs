@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kv_client::ErrorKind;
-use kv_types::{Change, KeyRange, units::counted};
+use kv_types::{Change, KeyRange, LeaseId, Revision, units::counted};
 
 use super::source::{History, Stamps};
 use crate::failure::Failure;
@@ -13,7 +13,7 @@ use crate::progress::Progress;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Fate {
     /// The key is written, and attached to a lease unless that is 0.
-    Written { lease: u64 },
+    Written { lease: LeaseId },
     /// The key is as it was before anyway.
     Unchanged,
     /// The key belongs to a lock, or is gone with its lease, so it is no part of the state to restore.
@@ -29,9 +29,9 @@ pub(super) enum Fate {
 struct Splits {
     count: u64,
     /// The first of them, with a key that it is not undone for.
-    example: Option<(u64, Bytes)>,
+    example: Option<(Revision, Bytes)>,
     /// The current revision, and whether it is undone for any key.
-    revision: u64,
+    revision: Revision,
     is_undone: bool,
     kept: Option<Bytes>,
 }
@@ -59,8 +59,8 @@ impl Splits {
 pub(super) async fn refuse_splits(
     history: &History,
     selected: &KeyRange,
-    periods: &[(u64, u64)],
-    fate_of: impl Fn(&[u8], u64) -> Fate,
+    periods: &[(Revision, Revision)],
+    fate_of: impl Fn(&[u8], Revision) -> Fate,
 ) -> Result<(), Failure> {
     let find = async |range: &KeyRange| {
         let mut splits = Splits::default();
@@ -70,7 +70,7 @@ pub(super) async fn refuse_splits(
                 splits.add(change, fate);
                 Ok(())
             };
-            let progress = Progress::new(Some(last - first + 1));
+            let progress = Progress::new(Some(last.since(first) + 1));
             history.replay(range, (first - 1, last), Stamps::Unneeded, progress, add).await?;
         }
         Ok(splits)

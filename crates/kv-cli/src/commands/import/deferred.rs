@@ -10,7 +10,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_backup::continuous::Values;
 use kv_client::{Client, ErrorKind};
 use kv_formats::kubernetes::is_object;
-use kv_types::{KeyRange, KeyValue};
+use kv_types::{KeyRange, KeyValue, Revision};
 
 use super::{Counts, Line};
 use crate::commands::history::deleted_since;
@@ -34,13 +34,13 @@ struct Wanted {
     /// The index of the value.
     index: usize,
     /// The revision at which the key was created, or 0.
-    created: u64,
+    created: Revision,
     /// For a lost write, the last revision that the takeover has kept, and whether the key existed then.
-    origin: Option<(u64, bool)>,
+    origin: Option<(Revision, bool)>,
 }
 
 /// A step that overwrites no newer write, the item that it replaces, and [`Wanted::created`].
-pub(super) type Checked = (Step, Option<KeyValue>, u64);
+pub(super) type Checked = (Step, Option<KeyValue>, Revision);
 
 impl Deferred {
     pub(super) fn new(recreates: bool) -> Self {
@@ -65,7 +65,7 @@ impl Deferred {
                 lost.created.map_or(value.is_none(), |it| it <= lost.after),
             ))
         });
-        let created = lost.and_then(|it| it.created).unwrap_or(0);
+        let created = lost.and_then(|it| it.created).unwrap_or(Revision::ZERO);
         let index = self.values.push(key.clone(), value.clone())?;
         self.keys.insert(key.clone(), Wanted { index, created, origin });
         Ok(None)
@@ -101,7 +101,7 @@ impl Deferred {
                     continue;
                 }
                 let (current, lease) =
-                    now.as_ref().map_or((0, 0), |it| (it.mod_revision, it.lease));
+                    now.as_ref().map_or_default(|it| (it.mod_revision, it.lease));
                 steps.push((Step { key: key.clone(), current, value, lease }, now, wanted.created));
             }
             each(steps, counts).await?;

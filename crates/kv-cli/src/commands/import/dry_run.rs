@@ -6,6 +6,7 @@ use std::mem;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_formats::jsonl::Object;
+use kv_types::LeaseId;
 use kv_types::units::counted;
 use tokio::sync::mpsc;
 
@@ -110,7 +111,7 @@ impl Run {
                 }
                 (None, Some(value)) => {
                     totals.created += 1;
-                    preview.push("create", &key, None, Some((&value[..], 0)))?;
+                    preview.push("create", &key, None, Some((&value[..], LeaseId::NONE)))?;
                 }
             }
         }

@@ -36,7 +36,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use kv_client::{Client, Effect, Error, ErrorKind, tools::native_lock_of};
 use kv_formats::jsonl::{Object, lines};
-use kv_types::{lock_queue, units::Warning};
+use kv_types::{LeaseId, lock_queue, units::Warning};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::spawn_blocking;
 
@@ -226,7 +226,9 @@ fn store(kv: Client, line: Line) -> BoxFuture<'static, Completed> {
 async fn write(kv: &Client, line: &Line) -> Result<(), Error> {
     let Some(value) = &line.value else { return kv.delete(&line.key).await.map(drop) };
     let written = kv.put(&line.key, value).previous().await?;
-    let Some(lease) = written.previous.map(|before| before.lease).filter(|lease| *lease > 0) else {
+    let Some(lease) =
+        written.previous.map(|before| before.lease).filter(|lease| *lease != LeaseId::NONE)
+    else {
         return Ok(());
     };
     // The key has a lease in this cluster, and keeps it.
@@ -357,7 +359,9 @@ pub(super) fn full_key(prefix: &str, form: Option<KeyForm>, key: &[u8]) -> Bytes
 }
 
 /// Returns whether to skip a key because, without its lease, it would never expire.
-pub(super) fn is_skipped(key: &Bytes, lease: u64, permanent: bool) -> bool {
+pub(super) fn is_skipped(key: &Bytes, lease: LeaseId, permanent: bool) -> bool {
     // Without a lease, an entry in the queue of a lock would block that lock for ever.
-    lease != 0 && !permanent || native_lock_of(key).is_some() || lock_queue(key, lease).is_some()
+    lease != LeaseId::NONE && !permanent
+        || native_lock_of(key).is_some()
+        || lock_queue(key, lease).is_some()
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kv_client::{Client, ErrorKind, all, tools::Contact};
-use kv_types::{IncarnationOrigin, RESTORE_MARKER};
+use kv_types::{IncarnationOrigin, RESTORE_MARKER, Revision};
 
 use super::file::Source;
 use crate::args::{Backup, BackupRestore, Global, Identities, RestoreOptions};
@@ -75,7 +75,7 @@ async fn is_restored(kv: &Client) -> Result<bool, Failure> {
     }
 }
 
-async fn has_history(kv: &Client, revision: u64) -> Result<bool, Failure> {
+async fn has_history(kv: &Client, revision: Revision) -> Result<bool, Failure> {
     match kv.range(all()).limit(1).keys_only().at(revision - 1).await {
         Ok(_earlier) => Ok(true),
         Err(error) if error.kind() == ErrorKind::Compacted => Ok(false),

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use kv_backup::snapshot::{Input, Reader, Totals, Verified, read_all};
 use kv_backup::{Keys, continuous::Restores};
 use kv_formats::jsonl::Object;
+use kv_types::Revision;
 use kv_types::units::counted;
 
 pub(super) use self::restore_access::{AccessRestore, warn_if_exposed};
@@ -68,8 +69,9 @@ async fn verify(global: &Global, file: PathBuf, keys: Keys) -> Result<(), Failur
         let revision = database::check(opened, &file.display().to_string()).await?;
         narrate(&format!("valid: a snapshot in etcd's format at revision {revision}; {ETCD_HINT}"));
         if output.format() == Format::Json {
-            output
-                .line(&Object::new().with("revision", revision).with("format", "etcd").to_line())?;
+            output.line(
+                &Object::new().with("revision", revision.0).with("format", "etcd").to_line(),
+            )?;
         }
         return output.flush();
     }
@@ -92,7 +94,7 @@ pub(super) async fn blocking<T: Send + 'static>(
 
 /// The result of a snapshot command.
 struct Done {
-    revision: u64,
+    revision: Revision,
     totals: Totals,
     /// The size of the file.
     bytes: u64,
@@ -130,7 +132,7 @@ impl Done {
             Format::Json => {
                 let seconds = (self.elapsed.as_secs_f64() * 1000.0).round() / 1000.0;
                 let object = Object::new()
-                    .with("revision", self.revision)
+                    .with("revision", self.revision.0)
                     .with("keys", keys)
                     .with("leases", leases)
                     .with("bytes", self.bytes)

@@ -30,8 +30,8 @@ use kv_client::{
 };
 use kv_formats::jsonl::Object;
 use kv_types::{
-    BackupChange, Incarnation, IncarnationOrigin, KeyRange, KeyValue, Limit,
-    RESTORE_MARKER as MARKER, Response, RestoreMode,
+    BackupChange, Incarnation, IncarnationOrigin, KeyRange, KeyValue, LeaseId, Limit,
+    RESTORE_MARKER as MARKER, Response, RestoreMode, Revision,
     revision_clock::{SKEW_MAX_MS, first_revision},
     ttl::TTL_MS_MAX,
     units::Warning,
@@ -194,7 +194,7 @@ impl RestoreJob {
         &self,
         head: &Head,
         restores: Option<&Restores>,
-        current: u64,
+        current: Revision,
         margin: Option<u64>,
     ) -> Result<(), Failure> {
         let created_ms = head
@@ -207,10 +207,10 @@ impl RestoreJob {
         let incarnation = Incarnation {
             parent: head.incarnation,
             parent_revision: head.revision,
-            ..self.kv.new_incarnation(IncarnationOrigin::Restore, reached.max(current)).await
+            ..self.kv.new_incarnation(IncarnationOrigin::Restore, reached.max(current).0).await
         };
         let (revision, now_ms) = match margin {
-            Some(margin) => (reached.saturating_add(margin), unix_ms(SystemTime::now())),
+            Some(margin) => (reached + margin, unix_ms(SystemTime::now())),
             None => {
                 let earlier = restores.iter().flat_map(|it| &it.earlier).copied();
                 let known = Vec::from_iter(earlier.chain([(reached, saved.1)]));
@@ -252,7 +252,10 @@ impl RestoreJob {
     }
 
     /// Applies `operations` if the claim still holds. Returns the revision.
-    async fn write(&self, operations: impl IntoIterator<Item = Operation>) -> Result<u64, Failure> {
+    async fn write(
+        &self,
+        operations: impl IntoIterator<Item = Operation>,
+    ) -> Result<Revision, Failure> {
         let (operations, started) = (Vec::from_iter(operations), Instant::now());
         let written = loop {
             let write = self.kv.txn().when([key(MARKER).value(self.claim.as_str())]);
@@ -276,7 +279,7 @@ impl RestoreJob {
     }
 
     /// Writes the last keys, the limits and the users, and releases the claim atomically with the final write. Returns the revision.
-    async fn finish(&self, mut last: Vec<Operation>) -> Result<u64, Failure> {
+    async fn finish(&self, mut last: Vec<Operation>) -> Result<Revision, Failure> {
         if !self.limits.is_empty() {
             self.write(std::mem::take(&mut last)).await?;
             restore_limits::apply(&self.kv, &self.limits).await.map_err(failed)?;
@@ -299,16 +302,16 @@ impl RestoreJob {
             return grant.await;
         }
         // etcd's clients read an id as a signed number.
-        grant.id((kv_runtime::entropy() >> 1).max(1)).await
+        grant.id(LeaseId((kv_runtime::entropy() >> 1).max(1))).await
     }
 
     /// Restores leases, keys and users. Returns the final revision.
-    async fn fill(&self, input: &Input, expected: Checksum) -> Result<u64, Failure> {
+    async fn fill(&self, input: &Input, expected: Checksum) -> Result<Revision, Failure> {
         let mut reader = Reader::rewind(input)?;
         let (bytes, bytes_read) = reader.progress();
         let progress = Progress::new(bytes);
         let (leases, first) = read_leases(&mut reader)?;
-        let leases: BTreeMap<u64, Lease> = futures::stream::iter(leases)
+        let leases: BTreeMap<LeaseId, Lease> = futures::stream::iter(leases)
             .map(|(id, ttl)| async move { self.grant(ttl).await.map(|lease| (id, lease)) })
             .buffer_unordered(LEASES_IN_FLIGHT)
             .try_collect()
@@ -322,10 +325,10 @@ impl RestoreJob {
         &self,
         mut batches: Batches,
         expected: Checksum,
-        leases: &BTreeMap<u64, Lease>,
+        leases: &BTreeMap<LeaseId, Lease>,
         progress: &Progress,
         bytes_read: &Arc<AtomicU64>,
-    ) -> Result<u64, Failure> {
+    ) -> Result<Revision, Failure> {
         let puts = |keys: Vec<KeyValue>| -> Vec<Operation> {
             let put_again = |it: KeyValue| match leases.get(&it.lease) {
                 Some(lease) => put(it.key, it.value).lease(lease),
@@ -396,7 +399,7 @@ pub(super) fn unchanged(found: Totals, expected: Checksum) -> Result<(), Failure
 }
 
 /// The leases of a snapshot with their TTLs, and the first key after them.
-type Leases = (Vec<(u64, Duration)>, Option<KeyValue>);
+type Leases = (Vec<(LeaseId, Duration)>, Option<KeyValue>);
 
 fn read_leases(reader: &mut Reader) -> Result<Leases, Failure> {
     let mut leases = Vec::new();

@@ -7,7 +7,9 @@ use kv_client::{
     Client, Effect, Error, ErrorKind,
     tools::{LOGIN_HINT, mismatch},
 };
-use kv_types::{AccessBackup, AccessChange, Response, RestoreMode, WriteOperation, units::Warning};
+use kv_types::{
+    AccessBackup, AccessChange, Response, RestoreMode, Revision, WriteOperation, units::Warning,
+};
 
 use crate::args::Global;
 use crate::commands::protection::{has_open_peer_port, is_open, warn_of_open_peer_port};
@@ -87,7 +89,7 @@ impl AccessRestore {
     }
 
     /// Applies the backup, and returns the store's revision.
-    pub(crate) async fn apply(&self, kv: &Client, mode: RestoreMode) -> Result<u64, Error> {
+    pub(crate) async fn apply(&self, kv: &Client, mode: RestoreMode) -> Result<Revision, Error> {
         let revision = self.send(kv, mode).await?;
         narrate(&format!("restored {}", counts(&self.backup)));
         if self.backup.enabled {
@@ -101,7 +103,7 @@ impl AccessRestore {
         Ok(revision)
     }
 
-    async fn send(&self, kv: &Client, mode: RestoreMode) -> Result<u64, Error> {
+    async fn send(&self, kv: &Client, mode: RestoreMode) -> Result<Revision, Error> {
         let change = AccessChange::Restore { backup: self.backup.clone(), mode };
         let response = kv.write(WriteOperation::Access(change), None).await?;
         let Response::Written { revision, .. } = response else {

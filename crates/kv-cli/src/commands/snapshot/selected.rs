@@ -16,7 +16,7 @@ use kv_formats::{
     jsonl::Object,
     kubernetes::{Writer, is_object},
 };
-use kv_types::{KeyRange, KeyValue, units::counted};
+use kv_types::{KeyRange, KeyValue, Revision, units::counted};
 
 use super::restore::unchanged;
 use super::{Done, restore_access::refuse_if_exposed, warn_if_exposed};
@@ -104,7 +104,7 @@ struct Counts {
 }
 
 /// The put of a key of the snapshot, with the lease that it has in the cluster, and the revision at which it was created.
-type Change = (Step, u64);
+type Change = (Step, Revision);
 
 struct Run {
     kv: Client,
@@ -148,7 +148,7 @@ impl Run {
     }
 
     /// Writes the keys that differ. Returns the final revision and the counts.
-    async fn write(&self, file: &Input, expected: Totals) -> Result<(u64, Counts), Failure> {
+    async fn write(&self, file: &Input, expected: Totals) -> Result<(Revision, Counts), Failure> {
         let (mut reading, _head) = self.read(file)?;
         let mut counts = Counts::default();
         let (mut revision, mut objects) =
@@ -207,7 +207,7 @@ impl Run {
             }
             counts.written += 1;
             counts.overwritten += u64::from(current.is_some());
-            let (current, lease) = current.map_or((0, 0), |it| (it.mod_revision, it.lease));
+            let (current, lease) = current.map_or_default(|it| (it.mod_revision, it.lease));
             changes.push((
                 Step { key: wanted.key, current, value: Some(wanted.value), lease },
                 wanted.create_revision,
@@ -216,7 +216,7 @@ impl Run {
         Ok(changes)
     }
 
-    fn report(&self, done: &Counts, revision: u64) {
+    fn report(&self, done: &Counts, revision: Revision) {
         let Counts { written, same, skipped, .. } = *done;
         if written > 0 {
             narrate(&format!("restored {} at revision {revision}", counted(written, "key")));

@@ -13,7 +13,8 @@ use kv_client::{
 };
 use kv_formats::jsonl::{Object, exported};
 use kv_types::{
-    AccessBackup, Change, IncarnationOrigin, Limit, takeover::MemberReport, units::counted,
+    AccessBackup, Change, IncarnationOrigin, LeaseId, Limit, Revision, takeover::MemberReport,
+    units::counted,
 };
 
 use super::{find_superseded, patient};
@@ -173,23 +174,23 @@ impl List {
     fn add_write(
         &mut self,
         Change { revision, key, now, previous }: &Change,
-        after: u64,
+        after: Revision,
     ) -> Result<(), Failure> {
         let deletion = || {
             // So that an import skips it: the key may be a lock that somebody holds again.
-            let lease = previous.iter().map(|it| it.lease).filter(|lease| *lease > 0);
+            let lease = previous.iter().map(|it| it.lease).filter(|lease| *lease != LeaseId::NONE);
             lease.fold(Object::new().with_bytes("key", key).with("deleted", true), |it, lease| {
-                it.with("lease", lease)
+                it.with("lease", lease.0)
             })
         };
         // An import tells by the first revision whether a key that it does not find was deleted after the takeover.
         let created = previous.as_ref().or(now.as_ref()).map(|it| it.create_revision);
         let line =
             created.iter().fold(now.as_ref().map_or_else(deletion, exported), |it, created| {
-                it.with("create_revision", *created)
+                it.with("create_revision", created.0)
             });
         self.writes += 1;
-        self.output.line(&line.with("mod_revision", *revision).with(LOST_AFTER, after).to_line())
+        self.output.line(&line.with("mod_revision", revision.0).with(LOST_AFTER, after.0).to_line())
     }
 
     async fn add_access(

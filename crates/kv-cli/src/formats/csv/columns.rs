@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use kv_types::LeaseId;
 use kv_types::units::Warning;
 
 use super::rows::Row;
@@ -104,7 +105,8 @@ impl Columns {
         let key = self.cell(row, quoted, self.key, "key")?;
         let value = self.cell(row, quoted, self.value, "value")?;
         let lease = self.lease.and_then(|index| row.cells.get(index));
-        let lease = lease.map_or(0, |id| lease_id(&String::from_utf8_lossy(id.trim_ascii())));
+        let lease =
+            lease.map_or(LeaseId::NONE, |id| lease_id(&String::from_utf8_lossy(id.trim_ascii())));
         Ok(Entry { key, value, lease, revision: None, lost: None })
     }
 

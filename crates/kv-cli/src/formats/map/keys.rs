@@ -5,6 +5,7 @@ use std::mem;
 
 use bytes::Bytes;
 use kv_client::KEY_BYTES_MAX;
+use kv_types::LeaseId;
 use kv_types::units::Warning;
 use serde::de::IgnoredAny;
 use xxhash_rust::xxh3::xxh3_128;
@@ -271,7 +272,7 @@ impl<'a, 'b> Keys<'a, 'b> {
             value.map(|value| Entry {
                 key: key.into(),
                 value,
-                lease: 0,
+                lease: LeaseId::NONE,
                 revision: None,
                 lost: None,
             }),

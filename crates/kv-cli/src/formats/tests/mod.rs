@@ -9,6 +9,7 @@ use std::{
     io::{self, BufReader, Read as _},
 };
 
+use kv_types::LeaseId;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
@@ -27,7 +28,7 @@ impl Outcome {
     fn pairs(&self) -> Vec<String> {
         let pair = |Entry { key, value, lease, .. }: &Entry| {
             let [key, value] = [key, value].map(|it| String::from_utf8_lossy(it));
-            format!("{key}={value}{}", if *lease != 0 { "*" } else { "" })
+            format!("{key}={value}{}", if *lease != LeaseId::NONE { "*" } else { "" })
         };
         self.entries.iter().map(pair).collect()
     }

@@ -13,6 +13,7 @@
 
 use std::collections::BTreeMap;
 
+use kv_types::LeaseId;
 use raft_core::{LogIndex, LogPos, Micros, RoleKind};
 
 use super::{Checked, Checkers};
@@ -26,17 +27,17 @@ const HEARD_WITHIN: u64 = 2_000_000;
 #[derive(Debug, Default)]
 pub(super) struct LeaseTimes {
     /// By lease: the request time and TTL of its guarantee, in microseconds.
-    promised: BTreeMap<u64, Promise>,
+    promised: BTreeMap<LeaseId, Promise>,
     /// By index and term of the entry that ends leases.
     decided: BTreeMap<(u64, u64), Decision>,
     /// By id: the latest lease.
-    granted: BTreeMap<u64, Grant>,
+    granted: BTreeMap<LeaseId, Grant>,
     /// By node: the term that it leads.
     leading: BTreeMap<usize, u64>,
     /// By term and lease: when the last renewal reached the leader, by its own clock.
-    renewed: BTreeMap<u64, BTreeMap<u64, Micros>>,
+    renewed: BTreeMap<u64, BTreeMap<LeaseId, Micros>>,
     /// By lease: the entry that ended it.
-    ended: BTreeMap<u64, (u64, u64)>,
+    ended: BTreeMap<LeaseId, (u64, u64)>,
     /// The time and size of each clock jump.
     jumps: Vec<(u64, u64)>,
 }
@@ -69,7 +70,7 @@ struct Decision {
     /// The index that the leader had applied.
     applied: u64,
     /// By lease: when the last renewal had reached it.
-    renewed: BTreeMap<u64, Micros>,
+    renewed: BTreeMap<LeaseId, Micros>,
 }
 
 impl LeaseTimes {
@@ -82,14 +83,14 @@ impl LeaseTimes {
     /// Records a committed grant. Returns how the previous lease with that id ended, if there was one.
     ///
     /// Later promises are held against the new lease. That is sound because an id always has the same TTL.
-    pub(super) fn grant(&mut self, lease: u64, index: u64, ttl_ms: u64) -> Option<End> {
+    pub(super) fn grant(&mut self, lease: LeaseId, index: u64, ttl_ms: u64) -> Option<End> {
         self.granted.insert(lease, Grant { index, ttl: ttl_ms * 1_000 })?;
         self.promised.remove(&lease);
         Some(if self.ended.remove(&lease).is_some() { End::Expired } else { End::Revoked })
     }
 
     /// Checks a committed entry that expires `leases`.
-    pub(super) fn end(&mut self, index: u64, term: u64, leases: &[u64]) -> Checked {
+    pub(super) fn end(&mut self, index: u64, term: u64, leases: &[LeaseId]) -> Checked {
         for lease in leases {
             self.ended.entry(*lease).or_insert((index, term));
             self.check_expiry(*lease, index, term)?;
@@ -99,7 +100,7 @@ impl LeaseTimes {
     }
 
     /// Checks I32.
-    fn check_expiry(&self, lease: u64, index: u64, term: u64) -> Checked {
+    fn check_expiry(&self, lease: LeaseId, index: u64, term: u64) -> Checked {
         let (Some(grant), Some(decision)) =
             (self.granted.get(&lease), self.decided.get(&(index, term)))
         else {
@@ -121,7 +122,7 @@ impl LeaseTimes {
         Ok(())
     }
 
-    fn check(&self, lease: u64) -> Checked {
+    fn check(&self, lease: LeaseId) -> Checked {
         let (Some(promise), Some(entry)) = (self.promised.get(&lease), self.ended.get(&lease))
         else {
             return Ok(());
@@ -149,7 +150,7 @@ impl Checkers {
     ///
     /// # Errors
     /// Returns the violation.
-    pub fn promised(&mut self, lease: u64, sent_at: u64, ttl_ms: u64) -> Checked {
+    pub fn promised(&mut self, lease: LeaseId, sent_at: u64, ttl_ms: u64) -> Checked {
         if !self.enabled {
             return Ok(());
         }
@@ -162,7 +163,7 @@ impl Checkers {
     }
 
     /// Records that a node handles a renewal of `leases` at its local time `local`.
-    pub fn renewal_arrived(&mut self, node: usize, leases: &[u64], local: Micros) {
+    pub fn renewal_arrived(&mut self, node: usize, leases: &[LeaseId], local: Micros) {
         if self.enabled
             && self.leads(node)
             && let Some(term) = self.leases.leading.get(&node)
@@ -195,9 +196,9 @@ mod tests {
     /// Checks a two-second lease that was requested at 2 s and expired at 3 s by a node with this clock.
     fn ended_by(clock: &Clock) -> Checked {
         let mut times = LeaseTimes::default();
-        times.promised.insert(7, Promise { sent_at: 2 * SECOND, ttl: 2 * SECOND });
+        times.promised.insert(LeaseId(7), Promise { sent_at: 2 * SECOND, ttl: 2 * SECOND });
         times.decided.insert((5, 1), decision(clock));
-        times.end(5, 1, &[7])
+        times.end(5, 1, &[LeaseId(7)])
     }
 
     /// Returns a decision at 3 s by a leader that has applied index 3.
@@ -212,12 +213,12 @@ mod tests {
             [(3, 2 * SECOND, true), (3, 2 * SECOND + 1, false), (4, 0, false)]
         {
             let mut times = LeaseTimes::default();
-            times.grant(7, granted, 1_000);
-            let renewed = BTreeMap::from([(7, Micros(renewed_at))]);
+            times.grant(LeaseId(7), granted, 1_000);
+            let renewed = BTreeMap::from([(LeaseId(7), Micros(renewed_at))]);
             times
                 .decided
                 .insert((5, 1), Decision { renewed, ..decision(&Clock::new(0, 0, 1_000)) });
-            let fired = times.end(5, 1, &[7]).err();
+            let fired = times.end(5, 1, &[LeaseId(7)]).err();
             assert_eq!(
                 fired.is_some_and(|what| what.starts_with("I32:")),
                 !holds,

@@ -60,7 +60,7 @@ use kv_replica::ReplicaStatus;
 use kv_state::command::{self, Command, Operation};
 use kv_state::jobs::Applied;
 use kv_state::level::Level;
-use kv_types::{Fault, OrderedOperation, OrderedTransaction, Outcome, Response};
+use kv_types::{Fault, LeaseId, OrderedOperation, OrderedTransaction, Outcome, Response, Revision};
 use raft_core::{Body, Entry, Membership, RoleKind};
 
 use self::leases::{End, LeaseTimes};
@@ -103,7 +103,7 @@ pub struct Checkers {
     /// The commands that were applied, and their effects.
     pub counts: Counts,
     /// By index: the oldest revision that an ordered transaction reads explicitly.
-    oldest_read: BTreeMap<u64, u64>,
+    oldest_read: BTreeMap<u64, Revision>,
     /// The bytes of unapplied entries beyond which a leader accepts no further command.
     unapplied_bytes_max: u64,
 }
@@ -264,7 +264,7 @@ impl Checkers {
     ) -> Result<Option<Expected>, String> {
         if let Operation::EndLeases { leases } = &command.operation {
             let ended = leases.iter().copied().filter(|it| self.model.has_lease(*it));
-            let ended: Vec<u64> = ended.collect();
+            let ended: Vec<LeaseId> = ended.collect();
             self.counts.leases_expired += ended.len() as u64;
             self.leases.end(index, term, &ended)?;
         }
@@ -522,7 +522,7 @@ impl Checkers {
     }
 }
 
-fn oldest_read(transaction: &OrderedTransaction) -> Option<u64> {
+fn oldest_read(transaction: &OrderedTransaction) -> Option<Revision> {
     let revisions = transaction.operations().filter_map(|operation| match operation {
         OrderedOperation::Read(read) => read.revision,
         OrderedOperation::Transaction(nested) => oldest_read(nested),
@@ -532,7 +532,7 @@ fn oldest_read(transaction: &OrderedTransaction) -> Option<u64> {
 }
 
 /// Returns the revision from which a write's response reads previous values.
-const fn shown_at(modeled: &Response) -> Option<u64> {
+fn shown_at(modeled: &Response) -> Option<Revision> {
     match modeled {
         Response::Written { revision, .. }
         | Response::Deleted { revision, .. }

@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
+use kv_types::LeaseId;
+
 use super::{Checked, Checkers};
 use crate::model::Model;
 
@@ -13,15 +15,15 @@ use crate::model::Model;
 #[derive(Debug, Default)]
 pub(super) struct Renewals {
     /// By id: the indexes of the grants of the leases that exist.
-    granted: BTreeMap<u64, u64>,
+    granted: BTreeMap<LeaseId, u64>,
     /// By id: the indexes at which the earlier leases existed.
-    ended: BTreeMap<u64, Vec<Range<u64>>>,
+    ended: BTreeMap<LeaseId, Vec<Range<u64>>>,
     unchecked: VecDeque<Renewal>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Renewal {
-    lease: u64,
+    lease: LeaseId,
     is_renewed: bool,
     /// The highest committed index at the start of the request, and at the response.
     floor: u64,
@@ -29,7 +31,7 @@ struct Renewal {
 }
 
 impl Renewals {
-    pub(super) fn grant(&mut self, lease: u64, index: u64) {
+    pub(super) fn grant(&mut self, lease: LeaseId, index: u64) {
         self.granted.insert(lease, index);
     }
 
@@ -67,7 +69,7 @@ impl Checkers {
     ///
     /// # Errors
     /// Returns the violation.
-    pub fn renewed(&mut self, leases: &[u64], ttls_ms: &[u64], floor: u64) -> Checked {
+    pub fn renewed(&mut self, leases: &[LeaseId], ttls_ms: &[u64], floor: u64) -> Checked {
         if !self.enabled {
             return Ok(());
         }
@@ -85,8 +87,8 @@ mod tests {
     #[test]
     fn i37_fires_unless_the_response_was_true_during_the_request() {
         let mut renewals = Renewals::default();
-        renewals.ended.entry(7).or_default().push(10..20);
-        renewals.grant(7, 30);
+        renewals.ended.entry(LeaseId(7)).or_default().push(10..20);
+        renewals.grant(LeaseId(7), 30);
         for (floor, ceiling, may_renew, may_fail) in [
             (1, 9, false, true),
             (9, 10, true, true),
@@ -96,8 +98,9 @@ mod tests {
             (20, 30, true, true),
             (30, 99, true, false),
         ] {
-            let holds =
-                |is_renewed| renewals.check(Renewal { lease: 7, is_renewed, floor, ceiling });
+            let holds = |is_renewed| {
+                renewals.check(Renewal { lease: LeaseId(7), is_renewed, floor, ceiling })
+            };
             let allowed = (holds(true).is_ok(), holds(false).is_ok());
             assert_eq!(allowed, (may_renew, may_fail), "from {floor} to {ceiling}");
         }

@@ -9,7 +9,7 @@ use kv_state::level::Level;
 use kv_types::{AdminResponse, MemberStatus};
 use raft_core::{
     Ballot, Envelope, LogIndex, LogPos, Membership, MembershipChange, Message, Micros, NodeChange,
-    NodeInfo, PersistSeq, ProbeId, ReadSeq, SnapshotMeta, Term, VoteKind, WriteOp,
+    NodeId, NodeInfo, PersistSeq, ProbeId, ReadSeq, SnapshotMeta, Term, VoteKind, WriteOp,
 };
 
 use super::*;
@@ -45,11 +45,11 @@ fn applied(index: u64, state_hash: u64) -> Applied {
     Applied {
         index,
         durable,
-        revision,
+        revision: Revision(revision),
         state_hash,
         cluster_time_ms,
         sessions,
-        oldest_revision: 1,
+        oldest_revision: Revision(1),
         level: Level::ONE,
         backup_unix_ms: 0,
     }
@@ -299,9 +299,12 @@ fn i18_fires_when_a_response_differs_from_the_model() {
     let mut cluster = Cluster::with_one_committed();
     cluster.checkers.apply(0, &[entry(1, 1, "a")]).unwrap();
     let written = |revision| Ok(Response::Written { revision, previous: None });
-    cluster.checkers.answered(1, false, &written(2)).unwrap();
-    assert_broken(cluster.checkers.answered(1, false, &written(3)), "I18");
-    cluster.checkers.answered(2, false, &written(2)).expect_err("nothing was applied at 2");
+    cluster.checkers.answered(1, false, &written(Revision(2))).unwrap();
+    assert_broken(cluster.checkers.answered(1, false, &written(Revision(3))), "I18");
+    cluster
+        .checkers
+        .answered(2, false, &written(Revision(2)))
+        .expect_err("nothing was applied at 2");
 }
 
 #[test]
@@ -399,19 +402,23 @@ impl Cluster {
 
 /// Returns the response to a change that resulted in `membership`.
 fn members_response(membership: &Membership) -> Outcome<Response> {
-    let member = |(id, _): (&raft_core::NodeId, _)| MemberStatus {
+    let member = |(id, _): (&NodeId, _)| MemberStatus {
         id: id.get(),
         peer_addr: String::new(),
         client_addr: String::new(),
         voter: membership.is_voter(*id),
     };
     let members = membership.nodes().iter().map(member).collect();
-    Ok(Response::Admin(AdminResponse::Members { revision: 1, members }))
+    Ok(Response::Admin(AdminResponse::Members { revision: Revision(1), members }))
 }
 
 fn refused() -> Outcome<Response> {
     let reason = "no".to_owned();
-    Err(Fault::ChangeRefused { node: 1, reason: reason.into(), retry_after_ms: 0 })
+    Err(Fault::ChangeRefused {
+        node: NodeId::new(1).unwrap(),
+        reason: reason.into(),
+        retry_after_ms: 0,
+    })
 }
 
 #[test]

@@ -15,7 +15,7 @@ mod samples;
 use std::panic::{self, AssertUnwindSafe};
 
 use kv_state::level::Level;
-use kv_types::{Request, Response, WriteOperation, WriteRequest};
+use kv_types::{LeaseId, Request, Response, WriteOperation, WriteRequest};
 
 use self::faults::{Faults, Forecast};
 pub(super) use self::samples::Samples;
@@ -120,7 +120,7 @@ impl World {
     }
 
     /// Starts the cluster at the newest level. Returns its leader and a new lease.
-    fn prepare(&mut self) -> Option<(usize, u64)> {
+    fn prepare(&mut self) -> Option<(usize, LeaseId)> {
         self.start_all();
         self.begin_plan();
         let is_raised = |world: &Self| world.nodes.iter().all(|it| it.level == Level::NEWEST);

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use kv_replica::DiskReport;
-use kv_types::{AdminRequest, AdminResponse, Request, Response};
+use kv_types::{AdminRequest, AdminResponse, LeaseId, Request, Response};
 
 use super::SECOND;
 use crate::sim::calls::{Call, Caller, Reply};
@@ -61,14 +61,14 @@ impl fmt::Display for Sample {
 /// The requests so far.
 #[derive(Debug, Default)]
 pub(in crate::sim) struct Samples {
-    lease: u64,
+    lease: LeaseId,
     /// The nodes that get requests.
     nodes: Vec<usize>,
     sent: Vec<Sample>,
 }
 
 impl Samples {
-    pub(super) const fn new(lease: u64, nodes: Vec<usize>) -> Self {
+    pub(super) const fn new(lease: LeaseId, nodes: Vec<usize>) -> Self {
         Self { lease, nodes, sent: Vec::new() }
     }
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use arc_swap::{ArcSwap, Guard};
-use kv_types::TokenId;
+use kv_types::{LeaseId, TokenId};
 use parking_lot::{Mutex, RwLock};
 
 use super::{Access, Extensions, NOBODY, UserId};
@@ -20,7 +20,7 @@ struct Live {
     /// Its lock also orders the updates of `now`.
     applied: Mutex<Arc<Access>>,
     /// The owners of leases that have one.
-    lease_owners: RwLock<BTreeMap<u64, UserId>>,
+    lease_owners: RwLock<BTreeMap<LeaseId, UserId>>,
     /// The number of leases that each user owns, including [`NOBODY`].
     lease_counts: RwLock<BTreeMap<UserId, u64>>,
     extensions: RwLock<Extensions>,
@@ -54,7 +54,7 @@ impl LiveAccess {
     }
 
     /// Returns the owner of a lease, or [`NOBODY`] if it has none or this node has not applied its grant.
-    pub fn lease_owner(&self, lease: u64) -> UserId {
+    pub fn lease_owner(&self, lease: LeaseId) -> UserId {
         self.0.lease_owners.read().get(&lease).copied().unwrap_or(NOBODY)
     }
 
@@ -97,7 +97,7 @@ impl LiveAccess {
     }
 
     /// Publishes a lease that has just been added to `leases`.
-    pub(crate) fn insert_lease(&self, leases: &LeaseTable, lease: u64, owner: UserId) {
+    pub(crate) fn insert_lease(&self, leases: &LeaseTable, lease: LeaseId, owner: UserId) {
         if owner != NOBODY {
             self.0.lease_owners.write().insert(lease, owner);
         }
@@ -105,7 +105,7 @@ impl LiveAccess {
     }
 
     /// Publishes the end of a lease that has just been removed from `leases`.
-    pub(crate) fn remove_lease(&self, leases: &LeaseTable, lease: u64, owner: UserId) {
+    pub(crate) fn remove_lease(&self, leases: &LeaseTable, lease: LeaseId, owner: UserId) {
         if owner != NOBODY {
             self.0.lease_owners.write().remove(&lease);
         }

@@ -33,12 +33,13 @@ use std::{
 
 use bytes::Bytes;
 use kv_types::{
-    ANONYMOUS, AccessReport, BACKUP, ClusterAlarm, Fault, KeyRange, METRICS, OPERATOR, Permission,
-    READER, ROOT, Redacted, RoleReport, TokenId, UserReport,
+    ANONYMOUS, AccessReport, BACKUP, ClusterAlarm, Fault, KeyRange, LeaseId, METRICS, OPERATOR,
+    Permission, READER, ROOT, Redacted, RoleReport, TokenId, UserReport,
     revocation::{ROLE_PREFIX, Revocation},
     show_name,
 };
 use lsm_table::coding::{DecodeError, Reader};
+use raft_core::NodeId;
 use serde::{Deserialize, Serialize};
 
 use self::needs::{covers, furthest};
@@ -313,7 +314,7 @@ impl Access {
     }
 
     /// Returns the error for a lease with keys that a user may not write. It names no key, since the user may not know them.
-    pub fn lease_denied(&self, node: u64, user: UserId, lease: u64) -> Fault {
+    pub fn lease_denied(&self, node: NodeId, user: UserId, lease: LeaseId) -> Fault {
         let name = self.shown_name(user);
         Fault::Denied {
             node,
@@ -338,7 +339,7 @@ impl Access {
     }
 
     /// Returns the error for a user who lacks a permission.
-    pub fn denied(&self, node: u64, user: UserId, need: Need<'_>) -> Fault {
+    pub fn denied(&self, node: NodeId, user: UserId, need: Need<'_>) -> Fault {
         let name = self.shown_name(user);
         let (what, of_kind): (String, fn(&Permission) -> bool) = match need {
             Need::Something | Need::Login => ("use this cluster".to_owned(), |_| true),

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use kv_types::{
-    AccessChange, BackupChange, CompareKeys, Condition, KeyRange, LEASE_HOLD, OrderedTransaction,
-    Update,
+    AccessChange, BackupChange, CompareKeys, Condition, KeyRange, LEASE_HOLD, LeaseId,
+    OrderedTransaction, Update,
 };
 
 use crate::{
@@ -63,7 +63,7 @@ pub enum Need<'a> {
     /// Being this user, or [`Need::Admin`].
     Identity(&'a str),
     /// Owning this lease, or [`Need::Operate`].
-    Lease(u64),
+    Lease(LeaseId),
 }
 
 impl Need<'_> {
@@ -190,14 +190,14 @@ fn needs_of_txn(txn: Txn<'_>) -> Vec<Need<'_>> {
 }
 
 /// Returns the leases that an operation attaches keys to, or revokes.
-pub fn leases_used(operation: &Operation) -> Vec<u64> {
-    fn of_txn(txn: Txn<'_>) -> impl Iterator<Item = u64> {
-        txn.all_puts().map(|put| put.lease).filter(|lease| *lease > 0)
+pub fn leases_used(operation: &Operation) -> Vec<LeaseId> {
+    fn of_txn(txn: Txn<'_>) -> impl Iterator<Item = LeaseId> {
+        txn.all_puts().map(|put| put.lease).filter(|lease| *lease != LeaseId::NONE)
     }
     let mut leases = Vec::new();
     match operation {
         Operation::Update(Update { lease, .. }) | Operation::RevokeLease { lease } => {
-            leases.extend((*lease > 0).then_some(*lease));
+            leases.extend((*lease != LeaseId::NONE).then_some(*lease));
         }
         Operation::Transaction(txn) => leases.extend(of_txn(Txn::Snapshot(txn))),
         Operation::Ordered(txn) => leases.extend(of_txn(Txn::Ordered(txn))),

@@ -176,7 +176,9 @@ fn user_ids_are_not_reused() {
 fn denial_names_user_action_and_permissions() {
     let access = example();
     let denied = |user, need| {
-        let Fault::Denied { reason, advice, .. } = access.denied(1, user, need) else {
+        let Fault::Denied { reason, advice, .. } =
+            access.denied(NodeId::new(1).unwrap(), user, need)
+        else {
             panic!("it is denied")
         };
         format!("{reason}: {advice}")

@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures::{TryStreamExt as _, future::try_join};
-use kv_client::{Client, WatchEvent, prefix, transaction::get};
+use kv_client::{Client, Revision, WatchEvent, prefix, transaction::get};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -45,11 +45,11 @@ impl Call {
     async fn run(&self, kv: Client) -> Result<u64> {
         let (key, ttl) = (self.key.clone(), Duration::from_secs(self.number));
         match self.verb.as_str() {
-            "put" => Ok(kv.put(key, incompressible(self.number)).await?.revision),
+            "put" => Ok(kv.put(key, incompressible(self.number)).await?.revision.0),
             "read" => {
                 // The transaction goes through the log, so only the get is served as a read.
                 let transaction = kv.txn().then([get(key.clone())]).commit();
-                Ok(try_join(transaction, kv.get(key).into_future()).await?.0.revision)
+                Ok(try_join(transaction, kv.get(key).into_future()).await?.0.revision.0)
             }
             "lock" => {
                 // Without a scope, the lock's keys would be outside the user's prefix.
@@ -65,7 +65,8 @@ impl Call {
                 Err("the lease is lost".into())
             }
             "watch" => {
-                let mut events = kv.watch(prefix(key)).from_revision(self.number).previous().open();
+                let mut events =
+                    kv.watch(prefix(key)).from_revision(Revision(self.number)).previous().open();
                 while let Some(event) = events.try_next().await? {
                     let WatchEvent::Changes { revision, changes } = event else { continue };
                     for change in changes {
