@@ -10,9 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
+use kv_types::calls::{Call, ManageCall, UnexpectedResponse};
 use kv_types::{
     AdminRequest, BackupRequest, KeyRange, LeaseId, Request, Response, Revision, WatchRequest,
-    WriteOperation, ttl::Ttls,
+    WriteOperation, calls, ttl::Ttls,
 };
 use tokio::task::yield_now;
 use tokio::time::Instant;
@@ -21,11 +23,11 @@ use crate::admin::cluster::Cluster;
 use crate::builder::ClientBuilder;
 use crate::coordination::fence::Fence;
 use crate::coordination::lease::LeaseKeeper;
-use crate::error::{Effect, Error, ErrorKind, Result, UNKNOWN_HINT};
+use crate::error::{Effect, Error, ErrorKind, Result, UNKNOWN_HINT, mismatch};
 use crate::kv::consistency::{Consistency, SeenRevision};
 use crate::kv::feed::retry_transient;
 use crate::kv::keys::{IntoBytes, between};
-use crate::kv::operation::{ConditionalPut, Count, DeleteTarget, Get, Put, Range, mismatch};
+use crate::kv::operation::{ConditionalPut, Count, DeleteTarget, Get, Put, Range};
 use crate::kv::scope::Scope;
 use crate::kv::transaction::Txn;
 use crate::kv::watch_dedup::WatchDedup;
@@ -223,7 +225,7 @@ impl Client {
         Self { inner: Arc::clone(&self.inner), scope: Scope::default(), reads_held: false, ..*self }
     }
 
-    /// Returns a client whose ranges and [`changes`](Self::changes) also see the compacted history that backups hold.
+    /// Returns a client whose ranges and polls also see the compacted history that backups hold.
     /// For [tools](crate::tools).
     #[must_use]
     pub fn with_held_history(&self) -> Self {
@@ -392,10 +394,7 @@ impl Client {
     /// # Errors
     /// [`FutureRevision`](crate::ErrorKind::FutureRevision); or any write error.
     pub async fn compact(&self, revision: Revision) -> Result<Revision> {
-        match self.write(WriteOperation::Compact { revision }, None).await? {
-            Response::Compacted { oldest } => Ok(oldest),
-            other => Err(mismatch("a compaction", &other, Effect::Unknown)),
-        }
+        self.call(calls::compact(revision)).await
     }
 
     /// Raises the revision of an empty store and discards its history, so that the data of another store can be
@@ -427,7 +426,7 @@ impl Client {
                 ),
                 "restore into an empty store",
             )),
-            other => Err(mismatch("a higher revision", &other, Effect::Unknown)),
+            _ => Err(mismatch(Effect::Unknown)),
         }
     }
 
@@ -444,11 +443,34 @@ impl Client {
         Cluster::new(self.clone())
     }
 
-    /// Sends a write exactly once, within the scope of this client. For [tools](crate::tools).
+    /// Makes a call within the scope of this client. For [tools](crate::tools).
     ///
     /// # Errors
     /// The request fails, or the user lacks the permission.
-    pub async fn write(
+    pub async fn call<T>(&self, Call { request, decoder }: Call<T>) -> Result<T> {
+        let is_read = matches!(request, Request::Get(_) | Request::Range(_) | Request::Watch(_));
+        let effect = if is_read { Effect::None } else { Effect::Unknown };
+        decoder.decode(self.execute(request).await?).map_err(|UnexpectedResponse| mismatch(effect))
+    }
+
+    /// Like [`call`](Self::call), for any request. For [tools](crate::tools).
+    ///
+    /// # Errors
+    /// The request fails, or the user lacks the permission.
+    pub fn execute(&self, request: Request) -> BoxFuture<'_, Result<Response>> {
+        match request {
+            Request::Write(write) => Box::pin(self.write(write.operation, None)),
+            Request::Get(_) | Request::Range(_) => Box::pin(self.send_read(request, None)),
+            Request::Admin(request) => Box::pin(self.administer(request)),
+            Request::Watch(watch) => {
+                let quiet = Duration::from_millis(watch.wait_ms.into());
+                Box::pin(self.poll_changes(watch, quiet, false))
+            }
+        }
+    }
+
+    /// Sends a write exactly once, within the scope of this client.
+    pub(crate) async fn write(
         &self,
         operation: WriteOperation,
         timeout: Option<Duration>,
@@ -505,11 +527,12 @@ impl Client {
         }
     }
 
-    pub(crate) async fn read(
-        &self,
-        request: Request,
-        timeout: Option<Duration>,
-    ) -> Result<Response> {
+    pub(crate) async fn read<T>(&self, call: Call<T>, timeout: Option<Duration>) -> Result<T> {
+        let response = self.send_read(call.request, timeout).await?;
+        call.decoder.decode(response).map_err(|UnexpectedResponse| mismatch(Effect::None))
+    }
+
+    async fn send_read(&self, request: Request, timeout: Option<Duration>) -> Result<Response> {
         let inner = &*self.inner;
         let deadline = self.deadline(timeout)?;
         let request = self.scope.apply(request)?;
@@ -551,16 +574,8 @@ impl Client {
         }
     }
 
-    /// Long-polls for changes. Identical concurrent requests share one response.
-    /// For [tools](crate::tools).
-    ///
-    /// # Errors
-    /// The request fails, or the user lacks the permission.
-    pub async fn changes(&self, watch: WatchRequest, quiet: Duration) -> Result<Response> {
-        self.poll_changes(watch, quiet, false).await
-    }
-
-    /// Like [`changes`](Self::changes). `is_resumed` is true if a node has accepted the watch before.
+    /// Long-polls for changes. Identical concurrent requests share one response. `is_resumed` is true if a node has accepted
+    /// the watch before.
     pub(crate) async fn poll_changes(
         &self,
         watch: WatchRequest,
@@ -587,11 +602,7 @@ impl Client {
         Arc::clone(&self.inner.leases)
     }
 
-    /// Sends an admin request. For [tools](crate::tools).
-    ///
-    /// # Errors
-    /// The request fails, or the user lacks the permission.
-    pub async fn administer(&self, request: AdminRequest) -> Result<Response> {
+    pub(crate) async fn administer(&self, request: AdminRequest) -> Result<Response> {
         let inner = &*self.inner;
         let request = self.scope.apply(request)?;
         let response = retry::administer(&inner.directory, request, self.deadline(None)?).await?;
@@ -602,11 +613,9 @@ impl Client {
     ///
     /// # Errors
     /// The request fails, or the user lacks the permission.
-    pub async fn manage(
-        &self,
-        request: kv_types::ManageRequest,
-    ) -> Result<kv_types::ManageResponse> {
-        retry::manage(&self.inner.directory, request, self.deadline(None)?).await
+    pub async fn manage<T>(&self, call: ManageCall<T>) -> Result<T> {
+        let response = retry::manage(&self.inner.directory, call.request, self.deadline(None)?);
+        call.decoder.decode(response.await?).map_err(|UnexpectedResponse| mismatch(Effect::None))
     }
 
     /// Waits until an endpoint responds, or fails after the timeout.

@@ -11,7 +11,7 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_types::{Fault, Revision};
+use kv_types::{Fault, Revision, calls::UnexpectedResponse};
 
 /// The result of a call.
 ///
@@ -458,6 +458,12 @@ impl fmt::Debug for Error {
 }
 
 impl std::error::Error for Error {}
+
+/// Returns the error for a response that does not match its request.
+pub(crate) fn mismatch(effect: Effect) -> Error {
+    let hint = "the client and the node are incompatible; check their versions";
+    Error::new(ErrorKind::Protocol, effect, UnexpectedResponse.to_string(), hint)
+}
 
 /// Formats a size for people: exact below 1 KiB, and otherwise with at most one decimal.
 pub fn bytes_text(bytes: u64) -> String {

@@ -469,7 +469,6 @@ pub mod tools {
             history::{Point, system_time},
             keys::value_too_large,
             many::read_together,
-            operation::mismatch,
             transaction::as_sent,
             ttl::LeaseHistory,
         },

@@ -13,7 +13,7 @@ use kv_net::when_woken;
 use kv_service::{Account, Charge, NodeView, Op, Operation, RequestContext, Service};
 use kv_state::{access::Need, jobs::Applied};
 use kv_types::{
-    Fault, Login, Outcome, Request, Response, Revision, Success, WriteOperation, WriteRequest,
+    Fault, Login, Outcome, Request, Response, Revision, Success, WriteOperation, calls::Call,
 };
 use tokio::time::Instant;
 use tonic::Status;
@@ -101,17 +101,19 @@ impl Caller {
     }
 
     /// Executes a native request whose response is small, or is consumed at once.
-    pub(crate) async fn call(&self, request: Request) -> GrpcResult<Response> {
-        self.call_native(request).await.map_err(|error| self.status(&error))
+    pub(crate) async fn call<T>(&self, call: Call<T>) -> GrpcResult<T> {
+        self.call_native(call).await.map_err(|error| self.status(&error))
     }
 
     /// Like [`call`](Self::call), but leaves the error untranslated.
-    pub(crate) fn call_native(&self, request: Request) -> impl Future<Output = Outcome<Response>> {
-        self.service().call(&self.ctx, Op::new(request, self.timeout))
+    pub(crate) async fn call_native<T>(&self, call: Call<T>) -> Outcome<T> {
+        Ok(call.decoder.decode(self.service().call(&self.ctx, self.op(call.request)).await?)?)
     }
 
-    pub(crate) async fn write(&self, operation: WriteOperation) -> GrpcResult<Response> {
-        self.call(Request::Write(WriteRequest { tag: None, operation })).await
+    /// Like [`call`](Self::call), for any request.
+    pub(crate) async fn execute(&self, request: impl Into<Request>) -> GrpcResult<Response> {
+        let op = self.op(request.into());
+        self.service().call(&self.ctx, op).await.map_err(|error| self.status(&error))
     }
 
     /// Executes a compaction or a lease grant, whose native response has no revision. Returns the revision at which it was
@@ -120,7 +122,7 @@ impl Caller {
         &self,
         operation: WriteOperation,
     ) -> GrpcResult<(Revision, bool, Response)> {
-        let op = self.op(Request::Write(WriteRequest { tag: None, operation }));
+        let op = self.op(operation.into());
         let result = self.service().call_in_full(&self.ctx, op).await;
         let (success, _memory) = result.map_err(|error| self.status(&error))?;
         match success {

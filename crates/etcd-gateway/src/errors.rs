@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use kv_types::{Fault, LoginRefusal, Overload, Response};
+use kv_types::{Fault, LoginRefusal, Overload, calls::UnexpectedResponse};
 use tonic::{Code, Status, metadata::MetadataValue};
 
 /// The result of a gRPC method.
@@ -56,8 +56,8 @@ pub(crate) fn internal(error: impl Display) -> Status {
 }
 
 /// Reports a response of the wrong kind. It omits the response, which may hold values.
-pub(crate) fn mismatch(_response: &Response) -> Status {
-    Status::internal("the node returned a response of an unexpected kind")
+pub(crate) fn mismatch() -> Status {
+    internal(UnexpectedResponse)
 }
 
 pub(crate) fn too_many_operations() -> Status {

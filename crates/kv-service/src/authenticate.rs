@@ -6,12 +6,14 @@ use kv_net::tls::{Certificate, Holder};
 use kv_replica::pipeline::RETRY_TIME_MAX;
 use kv_state::{access::Rules, level::Level};
 use kv_types::{
-    Fault, LoggedIn, Login, LoginRefusal, NAME_BYTES_MAX, Request, Response, WriteOperation,
+    Fault, Listed, LoggedIn, Login, LoginRefusal, NAME_BYTES_MAX, Request, WriteOperation,
     WriteRequest,
 };
 use tokio::time::timeout;
 
-use super::{ConnInfo, Op, Protocol, RequestContext, Service, Transport, WAIT_MAX};
+use super::{
+    ConnInfo, Op, Protocol, RequestContext, Service, Transport, WAIT_MAX, listings::listed,
+};
 use kv_node::{
     auth::{AuthContext, Principal},
     base::{events::EventKind, read_request::ReadRequest},
@@ -164,10 +166,8 @@ impl Service {
     async fn expiry_at_leader(&self, token: &str) -> Option<u64> {
         let id = self.auth.token_id(token).filter(|_| !self.view.has_applied_forwarded())?;
         let read = |deadline| self.dispatcher.read_anywhere(ReadRequest::TokenExpiry(id), deadline);
-        let Ok(Response::Count { count, .. }) = self.retry_read(RETRY_TIME_MAX, read).await else {
-            return None;
-        };
-        Some(count)
+        let listed = listed(self.retry_read(RETRY_TIME_MAX, read).await.ok()?);
+        if let Ok(Listed::TokenExpiry(expiry)) = listed { expiry } else { None }
     }
 
     /// Returns whether passwords and tokens are accepted over the connection of a context.

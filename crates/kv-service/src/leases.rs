@@ -11,13 +11,13 @@ use kv_state::{
 };
 use kv_types::{
     AdminRequest, AdminResponse, Fault, LeaseId, LeaseStatus, Listed, Request, Response, Revision,
+    calls::UnexpectedResponse,
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    Charge, Op, Operation, RequestContext, Service, batcher::Queue, listings::unexpected_listing,
-    renewal_check::Renewer,
+    Charge, Op, Operation, RequestContext, Service, batcher::Queue, renewal_check::Renewer,
 };
 use kv_node::{auth::AuthContext, base::read_request::Listing};
 
@@ -184,7 +184,7 @@ impl Service {
         let listing = if with_keys { Listing::LeaseKeys(lease) } else { Listing::Lease(lease) };
         let (Listed::Lease { revision, keys }, memory) = self.list(ctx, listing, timeout).await?
         else {
-            return Err(unexpected_listing());
+            return Err(UnexpectedResponse.into());
         };
         Ok((revision, keys.map(|keys| (keys, memory))))
     }
@@ -197,7 +197,7 @@ impl Service {
         let Listed::LeaseIds { revision, ids } =
             self.list_internal(Listing::LeaseIds, timeout).await?
         else {
-            return Err(unexpected_listing());
+            return Err(UnexpectedResponse.into());
         };
         Ok((revision, ids))
     }

@@ -4,7 +4,7 @@ use std::{slice, time::Duration};
 
 use kv_node::base::read_request::{Listing, ReadRequest};
 use kv_telemetry::audit::ResponseRecord;
-use kv_types::{AdminResponse, Fault, Listed, Outcome, Response};
+use kv_types::{AdminResponse, Listed, Outcome, Response, calls::UnexpectedResponse};
 
 use super::{
     Charge, Operation, RequestContext, Service,
@@ -40,13 +40,9 @@ impl Service {
     }
 }
 
-fn listed(response: Response) -> Outcome<Listed> {
+pub(super) fn listed(response: Response) -> Outcome<Listed> {
     let Response::Admin(AdminResponse::Listed(listed)) = response else {
-        return Err(unexpected_listing());
+        return Err(UnexpectedResponse.into());
     };
     Ok(listed)
-}
-
-pub(super) fn unexpected_listing() -> Fault {
-    Fault::BadInput { reason: "unexpected response to a listing".to_owned() }
 }

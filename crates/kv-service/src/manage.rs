@@ -15,6 +15,7 @@ use kv_telemetry::audit::{Record, ResponseRecord};
 use kv_types::{
     Fault, KeyRange, Limit, LimitChange, LimitUse, Listed, ManageRequest, ManageResponse,
     NodeQuery, NodeReply, Outcome, Subject,
+    calls::UnexpectedResponse,
     takeover::{TakeoverRequest, TakeoverResponse},
     ttl::CreatedLeases,
 };
@@ -22,7 +23,6 @@ use kv_types::{
 use super::{
     Operation, RequestContext, Service,
     admit::{Action, Pending},
-    listings::unexpected_listing,
 };
 
 /// The limits of one change that the timeline and the audit log name.
@@ -68,7 +68,7 @@ impl Service {
                 self.pace_read(ctx, Operation::Lease, timeout).await?;
                 let read = self.list_internal(Listing::CreatedLeases { after, upto }, timeout / 2);
                 let Listed::CreatedLeases { upto, ttls_ms } = read.await? else {
-                    return Err(unexpected_listing());
+                    return Err(UnexpectedResponse.into());
                 };
                 ManageResponse::CreatedLeases(CreatedLeases { upto, ttls_ms })
             }
@@ -141,7 +141,7 @@ impl Service {
 
     async fn current_limits(&self, timeout: Duration) -> Outcome<Vec<(Limit, Option<u64>)>> {
         let Listed::Limits(limits) = self.list_internal(Listing::Limits, timeout).await? else {
-            return Err(unexpected_listing());
+            return Err(UnexpectedResponse.into());
         };
         Ok(limits)
     }

@@ -220,11 +220,11 @@ pub enum AdminResponse {
     Backups(Growing<Backups>),
     /// The space by key prefix.
     Space(Growing<SpacePage>),
-    /// A listing that a node has asked its leader for. No client receives it.
+    /// The response to a read that a node has made for itself, perhaps at its leader. No client receives it.
     Listed(Listed),
 }
 
-/// The leases or the limits of one state.
+/// The response to a read that a node makes for itself.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Listed {
     /// One lease.
@@ -250,6 +250,10 @@ pub enum Listed {
     },
     /// The limits, with the usage of each counted prefix.
     Limits(Vec<(Limit, Option<u64>)>),
+    /// The node has applied every write that was acknowledged before the read.
+    CaughtUp,
+    /// The expiry that a token has been extended to, in milliseconds since the Unix epoch.
+    TokenExpiry(Option<u64>),
 }
 
 /// A lease.

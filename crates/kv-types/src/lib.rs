@@ -11,6 +11,7 @@ mod access;
 mod admin;
 mod alarm;
 mod backup;
+pub mod calls;
 mod change_log;
 pub mod decode_budget;
 mod fault;

@@ -1,14 +1,9 @@
 //! Management of users, roles and authentication.
 
-use kv_types::{
-    AccessChange, AccessReport, AdminRequest, AdminResponse, Permission, Redacted, Response,
-    Secret, WriteOperation,
-};
+use kv_types::{AccessChange, AccessReport, Permission, Redacted, Secret, calls};
 
-use crate::admin::members::unexpected_admin_response;
 use crate::client::Client;
-use crate::error::{Effect, Error, ErrorKind, Result};
-use crate::kv::operation::mismatch;
+use crate::error::{Error, ErrorKind, Result};
 
 /// A handle to the users and roles of the cluster. Created by [`Client::access`].
 ///
@@ -44,11 +39,7 @@ impl Access {
     /// # Errors
     /// [`ErrorKind::Denied`] without the permission `admin`; or any read error.
     pub async fn report(&self) -> Result<AccessReport> {
-        match self.client.cluster().administer(AdminRequest::Access).await {
-            Ok(AdminResponse::Access(report)) => Ok(report.into_inner()),
-            Ok(other) => Err(unexpected_admin_response(other)),
-            Err(error) => Err(error),
-        }
+        self.client.call(calls::access()).await
     }
 
     /// Adds a user, without roles. [Example](crate::Credentials)
@@ -256,11 +247,7 @@ impl Access {
     /// # Errors
     /// The request fails, or the user lacks the permission.
     pub async fn backup(&self) -> Result<kv_types::AccessBackup> {
-        match self.client.cluster().administer(AdminRequest::AccessBackup).await {
-            Ok(AdminResponse::AccessBackup(backup)) => Ok(backup),
-            Ok(other) => Err(unexpected_admin_response(other)),
-            Err(error) => Err(error),
-        }
+        self.client.call(calls::access_backup()).await
     }
 
     /// Ends one login of this client's user. For [tools](crate::tools).
@@ -273,9 +260,8 @@ impl Access {
     }
 
     async fn change(&self, change: AccessChange) -> Result<()> {
-        match self.client.write(WriteOperation::Access(change), None).await {
-            Ok(Response::Written { .. }) => Ok(()),
-            Ok(other) => Err(mismatch("a change of users and roles", &other, Effect::Unknown)),
+        match self.client.call(calls::change_access(change)).await {
+            Ok(_revision) => Ok(()),
             Err(error) if error.kind() == ErrorKind::Refused => {
                 let hint = "`kvctl user list` and `kvctl role list` show what there is";
                 Err(Error::new(error.kind(), error.effect(), error.to_string(), hint))

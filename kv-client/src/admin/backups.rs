@@ -3,14 +3,13 @@
 use std::time::SystemTime;
 
 use kv_types::{
-    AdminRequest, AdminResponse, BackupChange, BackupRequest, Backups, Incarnation, IncarnationId,
-    IncarnationOrigin, Response, Revision, unix_ms,
+    AdminRequest, BackupChange, BackupRequest, Backups, Incarnation, IncarnationId,
+    IncarnationOrigin, Response, Revision, calls, unix_ms,
 };
 
 use crate::client::Client;
-use crate::error::{Effect, Result};
+use crate::error::Result;
 use crate::kv::history::system_time;
-use crate::kv::operation::mismatch;
 
 impl Client {
     /// Returns the backups and the incarnation. For [tools](crate::tools).
@@ -18,11 +17,7 @@ impl Client {
     /// # Errors
     /// The request fails, or the user lacks the permission.
     pub async fn backups(&self) -> Result<Backups> {
-        let response = self.administer(AdminRequest::Backup(BackupRequest::List)).await?;
-        let Response::Admin(AdminResponse::Backups(backups)) = response else {
-            return Err(mismatch("a list of backups", &response, Effect::None));
-        };
-        Ok(backups.into_inner())
+        self.call(calls::backups()).await
     }
 
     /// Changes the record of the backups. For [tools](crate::tools).

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kv_types::{
-    AdminRequest, AdminResponse, Inspection, Request, Response, revision_clock::SKEW_MAX_MS,
+    AdminRequest, AdminResponse, Inspection, Request, Response, calls, revision_clock::SKEW_MAX_MS,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -96,8 +96,9 @@ impl Cluster {
 /// # Errors
 /// No node responds.
 async fn node_summary(cluster: &Cluster, node: u64) -> Result<Option<String>> {
-    let response = cluster.administer(AdminRequest::Inspect { node }).await?;
-    let AdminResponse::Inspected(Inspection::Report(report)) = response else { return Ok(None) };
+    let Inspection::Report(report) = cluster.client().call(calls::inspect(node)).await? else {
+        return Ok(None);
+    };
     Ok(Some(report.into_inner().node_json))
 }
 

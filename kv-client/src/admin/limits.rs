@@ -1,9 +1,9 @@
 //! The limits on prefixes and users, and the reports that one node collects from all members.
 
-use kv_types::{Limit, LimitChange, LimitUse, ManageRequest, ManageResponse, NodeReply, Survey};
+use kv_types::{Limit, LimitChange, LimitUse, ManageRequest, NodeReply, Survey, calls};
 
 use crate::client::Client;
-use crate::error::{Effect, Error, ErrorKind, Result};
+use crate::error::{ErrorKind, Result};
 
 impl Client {
     /// Returns all limits. For [tools](crate::tools).
@@ -11,8 +11,7 @@ impl Client {
     /// # Errors
     /// The request fails, or the user lacks the permission.
     pub async fn limits(&self) -> Result<Vec<Limit>> {
-        let response = self.manage(ManageRequest::Limits).await?;
-        if let ManageResponse::Limits(limits) = response { Ok(limits) } else { Err(unexpected()) }
+        self.manage(calls::limits()).await
     }
 
     /// Returns a number that changes with the users, passwords, roles and limits, unless the nodes are too old for that.
@@ -24,9 +23,8 @@ impl Client {
         if self.directory().too_old(kv_types::ACCESS_DIGEST_VERSION).is_some() {
             return Ok(None);
         }
-        match self.manage(ManageRequest::AccessDigest).await {
-            Ok(ManageResponse::AccessDigest(digest)) => Ok(Some(digest)),
-            Ok(_) => Err(unexpected()),
+        match self.manage(calls::access_digest()).await {
+            Ok(digest) => Ok(Some(digest)),
             Err(error) if error.kind() == ErrorKind::Unsupported => Ok(None),
             Err(error) => Err(error),
         }
@@ -37,11 +35,7 @@ impl Client {
     /// # Errors
     /// The request fails, or the user lacks the permission.
     pub async fn limit_usage(&self) -> Result<Vec<LimitUse>> {
-        let ManageResponse::LimitUsage(usage) = self.manage(ManageRequest::LimitUsage).await?
-        else {
-            return Err(unexpected());
-        };
-        Ok(usage)
+        self.manage(calls::limit_usage()).await
     }
 
     /// Changes the limits. For [tools](crate::tools).
@@ -49,7 +43,7 @@ impl Client {
     /// # Errors
     /// The request fails, or the user lacks the permission.
     pub async fn change_limits(&self, change: LimitChange) -> Result<()> {
-        self.manage(ManageRequest::ChangeLimits(change)).await.map(drop)
+        self.manage(calls::command(ManageRequest::ChangeLimits(change))).await
     }
 
     /// Returns the report of each member, or the reason why there is none. For [tools](crate::tools).
@@ -57,15 +51,6 @@ impl Client {
     /// # Errors
     /// The request fails, or the user lacks the permission.
     pub async fn survey(&self, survey: Survey) -> Result<Vec<(u64, Result<NodeReply, String>)>> {
-        let ManageResponse::Survey(replies) = self.manage(ManageRequest::Survey(survey)).await?
-        else {
-            return Err(unexpected());
-        };
-        Ok(replies)
+        self.manage(calls::survey(survey)).await
     }
-}
-
-pub(crate) fn unexpected() -> Error {
-    let hint = "the client and the node are incompatible; check their versions";
-    Error::new(ErrorKind::Protocol, Effect::None, "the node sent a response of another kind", hint)
 }

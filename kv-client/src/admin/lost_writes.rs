@@ -9,14 +9,12 @@ use std::future::ready;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
-use kv_types::takeover::{
-    DataReport, MemberReport, SupersededRead, TakeoverRequest, TakeoverResponse,
-};
-use kv_types::{Change, KeyValue, Response, Revision};
+use kv_types::takeover::{DataReport, MemberReport};
+use kv_types::{Change, KeyValue, Revision, calls};
 
-use crate::admin::limits::unexpected;
 use crate::client::Client;
-use crate::error::{ErrorKind, Result};
+use crate::error::{ErrorKind, Result, mismatch};
+use crate::{Effect, Error};
 
 type Items<'a, T> = BoxStream<'a, Result<T>>;
 
@@ -59,11 +57,11 @@ impl<'a> Superseded<'a> {
                     data.oldest_revision,
                 )));
             }
-            match self.read(SupersededRead::Changes(after)).await {
-                Ok(Response::Changes { revision, changes }) if revision > after => {
+            match self.kv.manage(calls::superseded_changes(self.id, after)).await {
+                Ok((revision, changes)) if revision > after => {
                     Ok(Some((stream::iter(changes).map(Ok).boxed(), revision)))
                 }
-                Ok(_) => Err(unexpected()),
+                Ok(_) => Err(mismatch(Effect::None)),
                 Err(error) if error.kind() == ErrorKind::TooLarge => Ok(Some((
                     self.difference(self.keys(after, after), after, after + 1),
                     after + 1,
@@ -100,25 +98,13 @@ impl<'a> Superseded<'a> {
 
     fn keys(self, revision: Revision, values_after: Revision) -> Items<'a, KeyValue> {
         let next = move |start: Option<Bytes>| async move {
-            let Some(start) = start else { return Ok(None) };
-            let Response::Page { items, more, .. } =
-                self.read(SupersededRead::Keys { revision, start, values_after }).await?
-            else {
-                return Err(unexpected());
-            };
+            let Some(start) = start else { return Ok::<_, Error>(None) };
+            let call = calls::superseded_keys(self.id, revision, start, values_after);
+            let calls::Page { items, more, .. } = self.kv.manage(call).await?;
             let next = items.last().filter(|_| more).map(|it| [&it.key[..], &[0]].concat().into());
             Ok(Some((stream::iter(items).map(Ok), next)))
         };
         stream::try_unfold(Some(Bytes::new()), next).try_flatten().boxed()
-    }
-
-    async fn read(self, read: SupersededRead) -> Result<Response> {
-        let TakeoverResponse::Page(page) =
-            self.kv.takeover_step(TakeoverRequest::Read(self.id, read)).await?
-        else {
-            return Err(unexpected());
-        };
-        Ok(page)
     }
 }
 

@@ -7,12 +7,11 @@
 
 use std::time::Duration;
 
-use kv_types::{AdminRequest, AdminResponse, MemberChange, MemberStatus, Response, Revision};
+use kv_types::{MemberChange, MemberStatus, Revision, calls};
 use tokio::time::{Instant, sleep};
 
 use crate::admin::cluster::Cluster;
 use crate::error::{Effect, Error, ErrorKind, Result};
-use crate::kv::operation::mismatch;
 
 /// The members of a cluster.
 ///
@@ -55,10 +54,8 @@ impl Cluster {
     /// # Errors
     /// Any read error.
     pub async fn members(&self) -> Result<Members> {
-        match self.administer(AdminRequest::Members).await? {
-            AdminResponse::Members { revision, members } => Ok(Members { revision, members }),
-            other => Err(unexpected_admin_response(other)),
-        }
+        let (revision, members) = self.client().call(calls::members()).await?;
+        Ok(Members { revision, members })
     }
 
     /// Adds a node with these addresses, `host:port`. Start it afterwards, with the id returned here. It begins as a learner:
@@ -214,10 +211,7 @@ impl Cluster {
         let until = Instant::now() + self.client().default_timeout();
         // Name the current leader, so that a retry does not transfer leadership a second time.
         let from = if to.is_some() { None } else { self.leader_since(0).await };
-        let response = self.administer(AdminRequest::TransferLeader { from, to }).await?;
-        let AdminResponse::HandedOver { leader: mut known, term } = response else {
-            return Err(unexpected_admin_response(response));
-        };
+        let (mut known, term) = self.client().call(calls::transfer_leader(from, to)).await?;
         loop {
             match known {
                 Some(leader) if to.is_none_or(|to| to == leader) => return Ok(leader),
@@ -253,21 +247,7 @@ impl Cluster {
     }
 
     pub(super) async fn change(&self, changes: Vec<MemberChange>) -> Result<Members> {
-        match self.administer(AdminRequest::ChangeMembers { changes }).await? {
-            AdminResponse::Members { revision, members } => Ok(Members { revision, members }),
-            other => Err(unexpected_admin_response(other)),
-        }
+        let (revision, members) = self.client().call(calls::change_members(changes)).await?;
+        Ok(Members { revision, members })
     }
-
-    pub(crate) async fn administer(&self, request: AdminRequest) -> Result<AdminResponse> {
-        match self.client().administer(request).await? {
-            Response::Admin(response) => Ok(response),
-            other => Err(mismatch("a request about the cluster", &other, Effect::Unknown)),
-        }
-    }
-}
-
-/// Returns the error for an unexpected response to an admin request.
-pub(crate) fn unexpected_admin_response(response: AdminResponse) -> Error {
-    mismatch("a request about the cluster", &Response::Admin(response), Effect::Unknown)
 }

@@ -1,10 +1,9 @@
 //! The space by key prefix.
 
-use kv_types::{AdminRequest, AdminResponse, Growing, Response, SpacePage, SpaceRequest};
+use kv_types::{SpacePage, SpaceRequest, calls};
 
 use crate::client::Client;
-use crate::error::{Effect, Result};
-use crate::kv::operation::mismatch;
+use crate::error::Result;
 
 impl Client {
     /// Returns a page of the space by prefix. For [tools](crate::tools).
@@ -12,10 +11,6 @@ impl Client {
     /// # Errors
     /// The request fails, or the user lacks the permission.
     pub async fn space(&self, request: SpaceRequest) -> Result<SpacePage> {
-        match self.administer(AdminRequest::Space(Growing(request))).await {
-            Ok(Response::Admin(AdminResponse::Space(page))) => Ok(page.into_inner()),
-            Ok(other) => Err(mismatch("sizes by prefix", &other, Effect::None)),
-            Err(error) => Err(error),
-        }
+        self.call(calls::space(request)).await
     }
 }

@@ -4,16 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::stream::BoxStream;
-use kv_types::takeover::{
-    DataReport, Leases, MemberReport, TakeoverPlan, TakeoverRequest, TakeoverResponse,
-};
-use kv_types::{
-    AccessBackup, Change, Growing, Limit, ManageRequest, ManageResponse, RESTORE_MARKER, Role,
-};
+use kv_types::takeover::{DataReport, Leases, MemberReport, TakeoverPlan, TakeoverRequest};
+use kv_types::{AccessBackup, Change, Limit, ManageRequest, RESTORE_MARKER, Role, calls};
 use tokio::time::{Instant, sleep};
 
 use crate::admin::health::Contact;
-use crate::admin::limits::unexpected;
 use crate::admin::lost_writes;
 use crate::admin::members::Members;
 use crate::client::Client;
@@ -65,13 +60,7 @@ pub trait Takeovers {
 
 impl Takeovers for Client {
     async fn plan_takeover(&self, voters: Vec<String>) -> Result<Option<TakeoverPlan>> {
-        match self.takeover_step(TakeoverRequest::Plan { voters }).await? {
-            TakeoverResponse::Plan(plan) => Ok(Some(plan.into_inner())),
-            TakeoverResponse::Done => Ok(None),
-            TakeoverResponse::Members(_)
-            | TakeoverResponse::Page(_)
-            | TakeoverResponse::Access(_) => Err(unexpected()),
-        }
+        self.manage(calls::plan_takeover(voters)).await
     }
 
     async fn check_fenced(&self, plan: &TakeoverPlan) -> Result<()> {
@@ -144,12 +133,7 @@ impl Takeovers for Client {
     }
 
     async fn superseded(&self) -> Result<Vec<MemberReport>> {
-        let TakeoverResponse::Members(members) =
-            self.takeover_step(TakeoverRequest::ListSuperseded).await?
-        else {
-            return Err(unexpected());
-        };
-        Ok(members.into_iter().map(Growing::into_inner).collect())
+        self.manage(calls::superseded()).await
     }
 
     fn lost_writes(&self, witnesses: &[(u64, DataReport)]) -> BoxStream<'_, Result<Change>> {
@@ -157,16 +141,11 @@ impl Takeovers for Client {
     }
 
     async fn lost_access(&self, node: u64) -> Result<Option<(AccessBackup, Vec<Limit>)>> {
-        let TakeoverResponse::Access(access) =
-            self.takeover_step(TakeoverRequest::ReadAccess(node)).await?
-        else {
-            return Err(unexpected());
-        };
-        Ok(access)
+        self.manage(calls::superseded_access(node)).await
     }
 
     async fn rejoin(&self, node: u64) -> Result<()> {
-        self.takeover_step(TakeoverRequest::Rejoin(node)).await.map(drop)
+        self.takeover_step(TakeoverRequest::Rejoin(node)).await
     }
 }
 
@@ -193,12 +172,7 @@ impl Client {
         }
     }
 
-    pub(super) async fn takeover_step(&self, request: TakeoverRequest) -> Result<TakeoverResponse> {
-        let ManageResponse::Takeover(response) =
-            self.manage(ManageRequest::Takeover(request)).await?
-        else {
-            return Err(unexpected());
-        };
-        Ok(response)
+    async fn takeover_step(&self, request: TakeoverRequest) -> Result<()> {
+        self.manage(calls::command(ManageRequest::Takeover(request))).await
     }
 }

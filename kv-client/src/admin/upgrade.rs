@@ -5,11 +5,10 @@
 
 use std::ops::RangeInclusive;
 
-use kv_types::{AdminRequest, AdminResponse, NodeStatus};
+use kv_types::{NodeStatus, calls};
 
 use crate::admin::cluster::{Cluster, ClusterStatus, NodeReport};
 use crate::admin::health::Contact;
-use crate::admin::members::unexpected_admin_response;
 use crate::error::{Effect, Error, ErrorKind, Result};
 
 /// The first release that supports each level, from level 1, as in `level.rs` of `kv-server`.
@@ -92,9 +91,7 @@ impl Cluster {
     /// # Errors
     /// The same as [`finish_upgrade`](Self::finish_upgrade).
     pub async fn raise_level(&self, level: u16) -> Result<u16> {
-        match self.administer(AdminRequest::RaiseLevel { to: level }).await {
-            Ok(AdminResponse::LevelRaised { level }) => Ok(level),
-            Ok(other) => Err(unexpected_admin_response(other)),
+        match self.client().call(calls::raise_level(level)).await {
             Err(error)
                 if error.kind() == ErrorKind::Refused || error.effect() == Effect::Unknown =>
             {
@@ -102,7 +99,7 @@ impl Cluster {
                     "`kvctl upgrade` shows the level and which nodes block it; it is safe to retry";
                 Err(Error::new(error.kind(), error.effect(), error.to_string(), hint))
             }
-            Err(error) => Err(error),
+            result => result,
         }
     }
 }

@@ -7,8 +7,7 @@ use kv_types::{
     TransactionOperation, WriteOperation,
 };
 
-use crate::error::{Effect, Error, ErrorKind, Result};
-use crate::kv::operation::mismatch;
+use crate::error::{Effect, Error, ErrorKind, Result, mismatch};
 
 /// The locks that a write depends on; at least one.
 #[derive(Clone, Debug)]
@@ -66,7 +65,7 @@ impl Fence {
             Response::Transaction { result, .. } => {
                 result.into_inner().results.pop().ok_or_else(|| self.lost())
             }
-            other => Err(mismatch("a fenced write", &other, Effect::Unknown)),
+            _ => Err(mismatch(Effect::Unknown)),
         }
     }
 }

@@ -14,14 +14,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use kv_types::{AdminRequest, AdminResponse, LeaseId, LeaseStatus, Response, WriteOperation};
+use kv_types::{LeaseId, LeaseStatus, Response, WriteOperation, calls};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
 use crate::client::{Client, interrupted};
-use crate::error::{Effect, Error, ErrorKind, Result};
-use crate::kv::operation::{Deleted, mismatch};
+use crate::error::{Effect, Error, ErrorKind, Result, mismatch};
+use crate::kv::operation::Deleted;
 use crate::kv::ttl::checked_ms;
 use crate::net::background::Resident;
 
@@ -108,7 +108,7 @@ impl Grant {
             return Err(Error::new(ErrorKind::Refused, Effect::None, message, advice));
         }
         let Response::Lease { lease: id, ttl_ms } = granted else {
-            return Err(mismatch("the creation of a lease", &granted, Effect::Unknown));
+            return Err(mismatch(Effect::Unknown));
         };
         let ttl = Duration::from_millis(ttl_ms);
         // The TTL counts from the request, so after a slow grant the lease would be lost before its first renewal.
@@ -242,12 +242,8 @@ impl Client {
     /// [`LeaseNotFound`](crate::ErrorKind::LeaseNotFound) if there is no such lease;
     /// [`BadInput`](crate::ErrorKind::BadInput) if the client is [scoped](Self::scoped); or any write error.
     pub async fn revoke_lease(&self, lease: LeaseId) -> Result<Deleted> {
-        match self.write(WriteOperation::RevokeLease { lease }, None).await? {
-            Response::Deleted { revision, count, previous } => {
-                Ok(Deleted { revision, count, previous })
-            }
-            other => Err(mismatch("the revocation of a lease", &other, Effect::Unknown)),
-        }
+        let (revision, count) = self.call(calls::revoke_lease(lease)).await?;
+        Ok(Deleted { revision, count, previous: None })
     }
 
     /// Revokes a lease that was granted through this client, which a scope allows.
@@ -273,15 +269,11 @@ impl Client {
     /// # Errors
     /// Any write error.
     pub async fn keep_alive(&self, leases: &[LeaseId]) -> Result<Vec<Option<Duration>>> {
-        match self.administer(AdminRequest::KeepAlive { leases: leases.to_vec() }).await? {
-            Response::Admin(AdminResponse::KeptAlive { ttls_ms })
-                if ttls_ms.len() == leases.len() =>
-            {
-                let ttl = |ms: u64| (ms > 0).then(|| Duration::from_millis(ms));
-                Ok(ttls_ms.into_iter().map(ttl).collect())
-            }
-            other => Err(mismatch("the renewal of leases", &other, Effect::None)),
+        let ttls_ms = self.call(calls::keep_alive(leases.to_vec())).await?;
+        if ttls_ms.len() != leases.len() {
+            return Err(mismatch(Effect::None));
         }
+        Ok(ttls_ms.into_iter().map(|ms| (ms > 0).then(|| Duration::from_millis(ms))).collect())
     }
 
     /// Lists all leases, by id. [Example](Self::keep_alive)
@@ -289,10 +281,7 @@ impl Client {
     /// # Errors
     /// Any read error.
     pub async fn leases(&self) -> Result<Vec<LeaseStatus>> {
-        match self.administer(AdminRequest::Leases).await? {
-            Response::Admin(AdminResponse::Leases(leases)) => Ok(leases),
-            other => Err(mismatch("a list of leases", &other, Effect::None)),
-        }
+        self.call(calls::leases()).await
     }
 }
 

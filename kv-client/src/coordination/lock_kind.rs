@@ -11,15 +11,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_types::{
-    AdminRequest, AdminResponse, KeyValue, LeaseId, MAY_USE_VERSION, ManageRequest, ManageResponse,
-    NATIVE_LOCKS, Response, lock_queue,
-};
+use kv_types::{KeyValue, LeaseId, MAY_USE_VERSION, NATIVE_LOCKS, calls, lock_queue};
 
 use crate::client::Client;
-use crate::error::{Effect, ErrorKind, Result};
+use crate::error::{ErrorKind, Result};
 use crate::kv::feed::retry_transient;
-use crate::kv::operation::mismatch;
 
 /// The length of the suffix of a native queue entry.
 const LEASE_ID_DIGITS: usize = 16;
@@ -83,11 +79,7 @@ impl Queue {
 
 /// Returns the keys of all locks, or the oldest key of `queue`.
 async fn lock_keys(client: &Client, queue: Option<Bytes>) -> Result<Vec<KeyValue>> {
-    let response = client.administer(AdminRequest::LockKeys { queue }).await?;
-    let Response::Admin(AdminResponse::LockKeys(keys)) = response else {
-        return Err(mismatch("a list of locks", &response, Effect::None));
-    };
-    Ok(keys)
+    client.call(calls::lock_keys(queue)).await
 }
 
 /// Returns the entries of the other kind of lock with the same name. A client that may not read them gets only the oldest.
@@ -137,10 +129,9 @@ async fn may_use(client: &Client, prefix: &Bytes) -> Result<bool> {
     if client.directory().too_old(MAY_USE_VERSION).is_some() {
         return Ok(false);
     }
-    match client.manage(ManageRequest::MayUse(crate::prefix(client.full_key(prefix)))).await {
-        Ok(response) => Ok(response == ManageResponse::MayUse(true)),
+    match client.manage(calls::may_use(crate::prefix(client.full_key(prefix)))).await {
         Err(error) if error.kind() == ErrorKind::Unsupported => Ok(false),
-        Err(error) => Err(error),
+        result => result,
     }
 }
 

@@ -12,7 +12,7 @@ mod state_hash;
 use std::io;
 use std::sync::Arc;
 
-use kv_types::{AccessBackup, AccessChange, ChangeLog, RestoreMode, WriteOperation};
+use kv_types::{AccessBackup, AccessChange, ChangeLog, RestoreMode, calls};
 
 pub use self::copy::{Copy, HOLD_TTL};
 use crate::{Client, Effect, Error, ErrorKind};
@@ -65,7 +65,7 @@ pub async fn import_once(
 ) -> Result<(), Error> {
     let restore = |mode| {
         let change = AccessChange::Restore { backup: access.clone(), mode };
-        kv.write(WriteOperation::Access(change), None)
+        kv.call(calls::change_access(change))
     };
     restore(RestoreMode::DryRun).await?;
     let mut copy = Copy::new(kv.clone(), kv.revision().await?);

@@ -11,12 +11,8 @@ use tokio::time::sleep;
 
 use crate::net::backoff;
 use crate::{
-    error::{Effect, Error, ErrorKind, Result},
-    kv::{
-        history::Point,
-        operation::{mismatch, restart_if_compacted},
-        watch::Watch,
-    },
+    error::{Effect, Error, ErrorKind, Result, mismatch},
+    kv::{history::Point, operation::restart_if_compacted, watch::Watch},
     net::incompatible::recreated,
 };
 
@@ -144,7 +140,7 @@ impl Feed {
             Ok(Response::Changes { revision, changes }) => {
                 Ok(Update::Changes { revision: revision.max(after), changes })
             }
-            Ok(other) => Err(mismatch("a watch", &other, Effect::None)),
+            Ok(_) => Err(mismatch(Effect::None)),
             Err(error) => Err(match error.oldest_revision() {
                 // The nodes report the revision before the requested one.
                 Some(oldest) => {

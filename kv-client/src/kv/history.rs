@@ -4,13 +4,12 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use kv_types::{
-    AdminRequest, AdminResponse, Change, Response, Revision, STAMPS_MAX, WireStamp, from_unix_ms,
-    units::show_utc, unix_ms,
+    AdminRequest, Change, Revision, STAMPS_MAX, WireStamp, calls, from_unix_ms, units::show_utc,
+    unix_ms,
 };
 
 use crate::client::Client;
-use crate::error::{Effect, Error, ErrorKind, Result};
-use crate::kv::operation::mismatch;
+use crate::error::{Effect, Error, ErrorKind, Result, mismatch};
 
 /// The time and the author of a revision.
 ///
@@ -95,11 +94,7 @@ impl Client {
     /// [`ErrorKind::Compacted`] if the history does not reach back to that time, [`ErrorKind::Unsupported`] if it has no
     /// times, and the errors of a linearizable read.
     pub async fn revision_at(&self, time: SystemTime) -> Result<Revision> {
-        let response = self.administer(AdminRequest::RevisionAt { unix_ms: unix_ms(time) }).await?;
-        let Response::Admin(AdminResponse::RevisionAt { revision, oldest_unix_ms }) = response
-        else {
-            return Err(mismatch("a lookup by time", &response, Effect::None));
-        };
+        let (revision, oldest_unix_ms) = self.call(calls::revision_at(unix_ms(time))).await?;
         revision.ok_or_else(|| match from_unix_ms(oldest_unix_ms) {
             Some(oldest) => {
                 let [time, oldest] = [time, oldest].map(shown);
@@ -160,18 +155,14 @@ impl Client {
     async fn look_up_stamps(&self, changes: Vec<(Revision, Bytes)>) -> Result<Vec<Stamp>> {
         let mut all = Vec::with_capacity(changes.len());
         for changes in changes.chunks(STAMPS_MAX) {
-            match self.administer(AdminRequest::Stamps { changes: changes.to_vec() }).await {
-                Ok(Response::Admin(AdminResponse::Stamps(stamps)))
-                    if stamps.len() == changes.len() =>
-                {
-                    all.extend(stamps.into_iter().map(|WireStamp { unix_ms, user }| Stamp {
-                        time: from_unix_ms(unix_ms),
-                        user: Some(user).filter(|user| !user.is_empty()),
-                    }));
-                }
-                Ok(other) => return Err(mismatch("a lookup of times", &other, Effect::None)),
-                Err(error) => return Err(error),
+            let stamps = self.call(calls::stamps(changes.to_vec())).await?;
+            if stamps.len() != changes.len() {
+                return Err(mismatch(Effect::None));
             }
+            all.extend(stamps.into_iter().map(|WireStamp { unix_ms, user }| Stamp {
+                time: from_unix_ms(unix_ms),
+                user: Some(user).filter(|user| !user.is_empty()),
+            }));
         }
         Ok(all)
     }

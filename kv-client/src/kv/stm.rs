@@ -17,10 +17,10 @@ use kv_types::{
 use crate::client::Client;
 use crate::coordination::fence::Fence;
 use crate::coordination::lock::LockGuard;
-use crate::error::{Effect, Error, ErrorKind, Result};
+use crate::error::{Effect, Error, ErrorKind, Result, mismatch};
 use crate::kv::consistency::Consistency;
 use crate::kv::keys::{IntoBytes, check_key, check_value};
-use crate::kv::operation::{Lifetime, mismatch};
+use crate::kv::operation::Lifetime;
 use crate::kv::optimistic::Retries;
 use crate::kv::ttl::checked_ms;
 
@@ -194,7 +194,7 @@ impl Attempt {
             WriteOperation::Transaction(Transaction { when, then, otherwise: Vec::new() });
         match self.client.write_with_ttls(operation, ttls, self.fence.as_ref()).await? {
             Response::Transaction { result, .. } => Ok(result.succeeded),
-            other => Err(mismatch("a transaction", &other, Effect::Unknown)),
+            _ => Err(mismatch(Effect::Unknown)),
         }
     }
 

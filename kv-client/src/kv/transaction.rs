@@ -17,9 +17,9 @@ use crate::client::Client;
 use crate::coordination::fence::Fence;
 use crate::coordination::lease::Lease;
 use crate::coordination::lock::LockGuard;
-use crate::error::{Effect, Result};
+use crate::error::{Effect, Result, mismatch};
 use crate::kv::keys::IntoBytes;
-use crate::kv::operation::{Cursor, Deleted, Page, Written, mismatch};
+use crate::kv::operation::{Cursor, Deleted, Page, Written};
 use crate::kv::txn_ordered::{convert_results, ordered};
 
 /// The subject of a condition: a key, or each key of a range.
@@ -456,8 +456,6 @@ impl Txn {
     /// assert_eq!(replaced.results[2], OperationResult::Count(1));
     /// # Ok(()) });
     /// ```
-    ///
-    /// Requires a cluster whose [upgrade](crate::Cluster::finish_upgrade) to 0.3.0 is finished.
     pub fn in_order(mut self) -> Self {
         self.in_order = true;
         self
@@ -499,17 +497,14 @@ impl Txn {
         };
         match self.client.write_fenced(operation, self.fence.as_ref(), self.timeout).await? {
             Response::Transaction { revision, result } if self.in_order => {
-                let result =
-                    convert_results(&self.transaction, result.into_inner()).ok_or_else(|| {
-                        let unexpected = Response::Session { id: 0 };
-                        mismatch("a transaction", &unexpected, Effect::Unknown)
-                    })?;
+                let result = convert_results(&self.transaction, result.into_inner())
+                    .ok_or_else(|| mismatch(Effect::Unknown))?;
                 committed(revision, result, &self.transaction)
             }
             Response::Transaction { revision, result } => {
                 committed(revision, result.into_inner(), &self.transaction)
             }
-            other => Err(mismatch("a transaction", &other, Effect::Unknown)),
+            _ => Err(mismatch(Effect::Unknown)),
         }
     }
 }
@@ -541,13 +536,12 @@ fn committed(
             Response::Count { count, .. } => OperationResult::Count(count),
             Response::Transaction { revision, result } => {
                 let TransactionOperation::Transaction(nested) = operation else {
-                    let unexpected = Response::Transaction { revision, result };
-                    return Err(mismatch("an operation", &unexpected, Effect::Unknown));
+                    return Err(mismatch(Effect::Unknown));
                 };
                 OperationResult::Transaction(committed(revision, result.into_inner(), nested)?)
             }
-            other => {
-                return Err(mismatch("an operation of a transaction", &other, Effect::Unknown));
+            _ => {
+                return Err(mismatch(Effect::Unknown));
             }
         })
     });

@@ -9,11 +9,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_types::ttl::{Ttls, check_ttl};
-use kv_types::{
-    Growing, LeaseId, ManageRequest, ManageResponse, Response, Revision, WriteOperation,
-};
+use kv_types::{Growing, LeaseId, Response, Revision, WriteOperation, calls};
 
-use crate::admin::limits::unexpected;
 use crate::client::Client;
 use crate::coordination::fence::Fence;
 use crate::error::{Effect, Error, Result};
@@ -95,8 +92,7 @@ impl LeaseHistory for Client {
     ) -> Result<BTreeMap<LeaseId, u64>> {
         let mut ttls_ms = BTreeMap::new();
         while after < upto {
-            let response = self.manage(ManageRequest::CreatedLeases { after, upto }).await?;
-            let ManageResponse::CreatedLeases(page) = response else { return Err(unexpected()) };
+            let page = self.manage(calls::created_leases(after, upto)).await?;
             ttls_ms.extend(page.ttls_ms);
             after = page.upto;
         }

@@ -14,7 +14,7 @@ use futures::{StreamExt as _, future::join_all};
 use kv_client::{Client, WatchEvent, WatchStream, prefix};
 use kv_testbed::{Cluster, Links, Setup, TIMEOUT, until};
 use kv_types::{
-    Fault, Import, Request, Response, Revision, WatchRequest, WriteOperation, WriteRequest,
+    Fault, Import, Request, Response, Revision, WatchRequest, WriteOperation, WriteRequest, calls,
 };
 use tokio::time::{Instant, interval, timeout};
 
@@ -367,7 +367,7 @@ fn idle_watch_does_not_move_one_that_advances() {
             cluster.converged().await;
             let ranges = vec![prefix("idle")];
             let idle = WatchRequest { ranges, after: Revision(after), previous: false, wait_ms: 0 };
-            spread.changes(idle, Duration::ZERO).await.unwrap();
+            spread.call(calls::changes(idle)).await.unwrap();
             assert_eq!(next_change(&mut events).await, written.0);
         }
     });
@@ -482,7 +482,7 @@ fn watches_that_resume_before_a_restore_are_cancelled() {
             let resumed = resume(cluster, 1, 50).await;
             let kv = cluster.client();
             for step in steps {
-                kv.write(step, None).await.unwrap();
+                kv.execute(step.into()).await.unwrap();
             }
             kv.put("quiet", "").await.unwrap();
             let (native, etcd) = resumed.await;

@@ -4,7 +4,7 @@ use std::assert_matches;
 
 use futures::{StreamExt as _, future::join_all, poll, stream::FuturesUnordered};
 use kv_client::prefix;
-use kv_testbed::{Setup, TIMEOUT};
+use kv_testbed::Setup;
 use kv_types::{Request, Response, TimedRequest, WatchRequest, only};
 use tokio::task::unconstrained;
 
@@ -20,10 +20,12 @@ fn one_client_has_more_watches_than_request_slots() {
         let after = kv.put("other", "").await.unwrap().revision;
         let watch = |number| {
             let ranges = vec![prefix(format!("{number}/"))];
-            kv.changes(
-                WatchRequest { ranges, after, previous: false, wait_ms: u32::MAX },
-                2 * TIMEOUT,
-            )
+            kv.execute(Request::Watch(WatchRequest {
+                ranges,
+                after,
+                previous: false,
+                wait_ms: u32::MAX,
+            }))
         };
         let mut idle: FuturesUnordered<_> = (1..WATCHES).map(watch).collect();
         let last = async {

@@ -7,12 +7,13 @@ use kv_state::successor;
 use kv_types::{
     Consistency, GetRequest, KeyRange, KeyValue, Projection, RangeRequest, Request, Response,
     Revision,
+    calls::{self, Call},
 };
 use tokio::time::Instant;
 
 use crate::{
     caller::{Caller, read_revision, signed, unsigned},
-    errors::{self, GrpcResult, mismatch},
+    errors::{self, GrpcResult, internal, mismatch},
     kv::listing::{ListingMemory, with_exclusive_wait},
     transport::reply::RangeReply,
 };
@@ -71,7 +72,7 @@ impl RangeResult {
                 Ok(Self { revision, count: items.len() as u64, items })
             }
             Response::Count { revision, count } => Ok(Self { revision, count, items: Vec::new() }),
-            other => Err(mismatch(&other)),
+            _ => Err(mismatch()),
         }
     }
 }
@@ -137,15 +138,12 @@ impl Caller {
         let consistency = self.consistency(request);
         if let Keys::One(key) = keys {
             let get = GetRequest { key: key.clone(), revision, consistency };
-            let (response, charge) = self.call_charged(self.op(Request::Get(get))).await?;
+            let Call { request, decoder } = calls::get(get);
+            let (response, charge) = self.call_charged(self.op(request)).await?;
             memory.keep(charge);
-            return match response {
-                Response::Value { revision, found: item } => {
-                    let items = Vec::from_iter(item);
-                    Ok(Some(RangeResult { revision, count: items.len() as u64, items }))
-                }
-                other => Err(mismatch(&other)),
-            };
+            let (revision, item) = decoder.decode(response).map_err(internal)?;
+            let items = Vec::from_iter(item);
+            return Ok(Some(RangeResult { revision, count: items.len() as u64, items }));
         }
         // Even an empty range is read, to validate the requested revision.
         let range = keys.range();
@@ -206,7 +204,7 @@ impl Caller {
                         has_looked_ahead = true;
                     }
                 }
-                other => return Err(mismatch(&other)),
+                _ => return Err(mismatch()),
             }
         }
     }
@@ -281,7 +279,7 @@ async fn look_ahead(
         let Some((page, _charge)) = memory.read(Request::Range(rest.clone())).await? else {
             return Ok(None);
         };
-        let Response::Page { items, more, .. } = page else { return Err(mismatch(&page)) };
+        let Response::Page { items, more, .. } = page else { return Err(mismatch()) };
         for item in items.iter().filter(|it| matches_filters(request, it)).take(wanted - expected) {
             (expected, bytes) = (expected + 1, bytes + item_memory(item));
         }

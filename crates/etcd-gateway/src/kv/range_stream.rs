@@ -6,12 +6,13 @@
 use etcd_wire::messages::{self, RangeResponse, RangeStreamResponse, SortTarget};
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use kv_state::successor;
-use kv_types::{Consistency, Projection, RangeRequest, Request, Response, Revision};
+use kv_types::calls::{Call, Page};
+use kv_types::{Consistency, RangeRequest, Revision, calls};
 use tonic::Status;
 
 use crate::{
     caller::{Caller, read_revision, signed, unsigned},
-    errors::{GrpcResult, mismatch, rejected},
+    errors::{GrpcResult, internal, rejected},
     kv::range::{Keys, Order, projection},
     transport::{
         memory::{Held, Holdings},
@@ -109,13 +110,11 @@ struct Cursor {
 impl Cursor {
     async fn read_chunk(&mut self) -> GrpcResult<RangeResponse> {
         let limit = Some(self.chunk_keys.min(self.limit - self.sent));
-        let request = Request::Range(RangeRequest { limit, ..self.next.clone() });
+        let Call { request, decoder } = calls::page(RangeRequest { limit, ..self.next.clone() });
         let (response, memory) = self.caller.call_charged(self.caller.op(request)).await?;
         self.memory = self.holdings.hold(memory);
         self.caller.ctx = self.caller.ctx.continued();
-        let Response::Page { revision, items, more } = response else {
-            return Err(mismatch(&response));
-        };
+        let Page { revision, items, more } = decoder.decode(response).map_err(internal)?;
         self.header_revision = self.header_revision.max(revision);
         (self.next.revision, self.next.consistency) =
             (Some(revision), Consistency::AtLeast(revision));
@@ -140,10 +139,7 @@ impl Cursor {
     }
 
     async fn count_remaining(&self) -> GrpcResult<u64> {
-        let request = RangeRequest { projection: Projection::Count, ..self.next.clone() };
-        match self.caller.call(Request::Range(request)).await? {
-            Response::Count { count, .. } => Ok(count),
-            other => Err(mismatch(&other)),
-        }
+        let (_revision, count) = self.caller.call(calls::count(self.next.clone())).await?;
+        Ok(count)
     }
 }

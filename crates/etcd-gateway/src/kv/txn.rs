@@ -71,7 +71,7 @@ impl Caller {
 
     async fn execute_txn(&self, request: &TxnRequest) -> GrpcResult<NativeResult> {
         let operation = WriteOperation::Ordered(translate(request)?);
-        let native = Request::Write(WriteRequest { tag: None, operation });
+        let native = operation.into();
         let is_serializable = is_serializable(request);
         if is_serializable {
             self.wait_for_reported().await;
@@ -97,7 +97,7 @@ impl Caller {
             }
             // A put with `ignore_value` or `ignore_lease` found no key.
             Response::Refused { .. } => Err(errors::key_not_found()),
-            other => Err(mismatch(&other)),
+            _ => Err(mismatch()),
         }
     }
 
@@ -292,7 +292,7 @@ fn op_response(
         Some(Operation::Txn(nested)) => {
             let response = next()?;
             let Response::Transaction { result, .. } = response else {
-                return Err(mismatch(&response));
+                return Err(mismatch());
             };
             let succeeded = result.succeeded;
             let responses = branch_responses(nested, result.into_inner())?;

@@ -6,11 +6,7 @@ use etcd_wire::messages::{
 };
 use kv_service::Charge;
 use kv_state::access::Need;
-use kv_types::{
-    Condition, Growing, KeyValue, LeaseId, Request, Response, Revision, Update, WriteOperation,
-    WriteRequest,
-};
-use tonic::Status;
+use kv_types::{Condition, Growing, KeyValue, LeaseId, Response, Revision, Update, WriteOperation};
 
 use crate::{
     caller::{Caller, signed, unsigned},
@@ -57,7 +53,7 @@ pub(crate) fn put_operation(request: &PutRequest, condition: Condition) -> Write
 
 impl Caller {
     async fn write_charged(&self, operation: WriteOperation) -> GrpcResult<(Response, Charge)> {
-        self.call_charged(self.op(Request::Write(WriteRequest { tag: None, operation }))).await
+        self.call_charged(self.op(operation.into())).await
     }
 
     pub(crate) async fn put(&self, request: PutRequest) -> GrpcResult<Charged<PutResponse>> {
@@ -68,7 +64,7 @@ impl Caller {
             let (header, response, memory) =
                 Box::pin(self.execute_single(Operation::Put(request))).await?;
             let messages::Outcome::Put(PutResponse { prev_kv, .. }) = response else {
-                return Err(Status::internal("unexpected response to a put"));
+                return Err(mismatch());
             };
             return Ok(Charged { response: PutResponse { header, prev_kv }, memory });
         }
@@ -100,7 +96,7 @@ impl Caller {
                 let execute_single = self.execute_single(Operation::DeleteRange(request));
                 let (header, response, memory) = Box::pin(execute_single).await?;
                 let messages::Outcome::DeleteRange(response) = response else {
-                    return Err(Status::internal("unexpected response to a delete"));
+                    return Err(mismatch());
                 };
                 return Ok(Charged {
                     response: DeleteRangeResponse { header, ..response },
@@ -133,7 +129,7 @@ impl Caller {
         }
         let (current, has_effect, response) =
             self.write_with_revision(WriteOperation::Compact { revision }).await?;
-        let Response::Compacted { oldest } = response else { return Err(mismatch(&response)) };
+        let Response::Compacted { oldest } = response else { return Err(mismatch()) };
         // A concurrent compaction came first.
         if !has_effect || revision < oldest {
             return Err(errors::compacted());
@@ -151,6 +147,6 @@ pub(crate) fn write_result(response: Response) -> GrpcResult<(Revision, u64, Opt
     match response {
         Response::Written { revision, previous } => Ok((revision, 1, previous)),
         Response::Deleted { revision, count, previous } => Ok((revision, count, previous)),
-        other => Err(mismatch(&other)),
+        _ => Err(mismatch()),
     }
 }

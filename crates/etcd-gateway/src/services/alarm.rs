@@ -5,7 +5,7 @@
 
 use etcd_wire::messages::{AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use kv_state::access::Need;
-use kv_types::{AccessChange, AlarmKind, ClusterAlarm, WriteOperation};
+use kv_types::{AccessChange, AlarmKind, ClusterAlarm, calls};
 
 use crate::{
     caller::Caller,
@@ -53,7 +53,7 @@ impl Caller {
     }
 
     async fn set_alarm(&self, alarm: ClusterAlarm, is_active: bool) -> GrpcResult<ClusterAlarm> {
-        self.write(WriteOperation::Access(AccessChange::SetAlarm { alarm, is_active })).await?;
+        self.call(calls::change_access(AccessChange::SetAlarm { alarm, is_active })).await?;
         Ok(alarm)
     }
 }

@@ -15,9 +15,9 @@ use etcd_wire::{
 };
 use kv_state::access::{Need, Rules};
 use kv_types::{
-    AccessChange, AccessReport, AdminRequest, BACKUP, Fault, KeyRange, LOCKED_HASH, Login,
-    LoginRefusal, OPERATOR, Permission, READER, ROOT, Request, Revision, RoleReport, Secret,
-    UserReport, WriteOperation, bcrypt_cost,
+    AccessChange, AccessReport, BACKUP, Fault, KeyRange, LOCKED_HASH, Login, LoginRefusal,
+    OPERATOR, Permission, READER, ROOT, Revision, RoleReport, Secret, UserReport, WriteOperation,
+    bcrypt_cost, calls,
 };
 use tonic::{Code, Status};
 
@@ -124,7 +124,7 @@ impl Caller {
     /// Returns the users and roles to an administrator.
     async fn directory(&self) -> GrpcResult<Directory> {
         // This authorizes, records and waits for the state, but its response has no revision.
-        self.call(Request::Admin(AdminRequest::Access)).await?;
+        self.call(calls::access()).await?;
         Ok(self.local_directory())
     }
 
@@ -155,7 +155,7 @@ impl Caller {
         let directory = self.lookup(need).await?;
         let (changes, mut revision) = (plan(&directory)?, directory.revision);
         for change in changes {
-            match self.write(WriteOperation::Access(change)).await {
+            match self.execute(WriteOperation::Access(change)).await {
                 Ok(response) => revision = write_result(response)?.0,
                 // A concurrent change came first. Planning again yields the error in etcd's words.
                 Err(status) if status.code() == Code::FailedPrecondition => {

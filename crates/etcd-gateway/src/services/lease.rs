@@ -10,9 +10,7 @@ use futures::{Stream, StreamExt as _, stream};
 use kv_net::when_woken;
 use kv_runtime::entropy;
 use kv_state::{LONG_TTL_MS_MAX, access::Need};
-use kv_types::{
-    AdminRequest, AdminResponse, LeaseId, LeaseStatus, Request, Response, Threshold, WriteOperation,
-};
+use kv_types::{LeaseId, Response, Threshold, WriteOperation, calls};
 use tonic::Code;
 
 use crate::{
@@ -87,18 +85,14 @@ impl Caller {
                 ttl: seconds(ttl_ms),
                 error: String::new(),
             }),
-            other => Err(mismatch(&other)),
+            _ => Err(mismatch()),
         }
     }
 
     pub(crate) async fn revoke(&self, request: LeaseRequest) -> GrpcResult<HeaderResponse> {
-        let operation = WriteOperation::RevokeLease { lease: LeaseId(request.id.cast_unsigned()) };
-        match self.write(operation).await? {
-            Response::Deleted { revision, .. } => {
-                Ok(HeaderResponse { header: self.header(revision) })
-            }
-            other => Err(mismatch(&other)),
-        }
+        let lease = LeaseId(request.id.cast_unsigned());
+        let (revision, _count) = self.call(calls::revoke_lease(lease)).await?;
+        Ok(HeaderResponse { header: self.header(revision) })
     }
 
     async fn renew(&self, id: i64) -> GrpcResult<LeaseKeepAliveResponse> {
@@ -109,13 +103,6 @@ impl Caller {
         let ttl = seconds(renewed.map_err(|error| self.status(&error))?);
         let revision = if ttl > 0 { before } else { self.revision() };
         Ok(LeaseKeepAliveResponse { header: self.header(revision), id, ttl })
-    }
-
-    async fn list_leases(&self, request: AdminRequest) -> GrpcResult<Vec<LeaseStatus>> {
-        match self.call(Request::Admin(request)).await? {
-            Response::Admin(AdminResponse::Leases(leases)) => Ok(leases),
-            other => Err(mismatch(&other)),
-        }
     }
 
     pub(crate) async fn time_to_live(
@@ -130,12 +117,7 @@ impl Caller {
         let (mut revision, keys) = read.map_err(|error| self.status(&error))?;
         let mut found = None;
         if keys.is_some() {
-            found = self
-                .as_node()
-                .list_leases(AdminRequest::Lease { lease })
-                .await?
-                .into_iter()
-                .find(|it| it.lease == lease);
+            found = self.as_node().call(calls::lease(lease)).await?;
             if found.is_none() {
                 // It has ended since, so report a state without it.
                 revision = self.refresh().await?;
@@ -155,7 +137,7 @@ impl Caller {
 
     pub(crate) async fn leases(&self, _request: Nothing) -> GrpcResult<LeaseLeasesResponse> {
         // The leader's listing authorizes and orders the leases, but has no revision. They are therefore read again with one.
-        let listed = self.list_leases(AdminRequest::Leases).await?;
+        let listed = self.call(calls::leases()).await?;
         let left_ms = BTreeMap::from_iter(listed.into_iter().map(|it| (it.lease, it.left_ms)));
         let read = self.service().lease_ids(self.timeout).await;
         let (revision, mut ids) = read.map_err(|error| self.status(&error))?;

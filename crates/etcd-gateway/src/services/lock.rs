@@ -15,8 +15,8 @@ use futures::{Stream, TryStreamExt as _, stream};
 use kv_service::Charge;
 use kv_types::{
     Change, Check, Compare, CompareKeys, Condition, Fault, KeyRange, KeyValue, LeaseId, Relation,
-    Request, Response, Revision, Transaction, TransactionOperation, WatchRequest, WriteOperation,
-    WriteRequest, only,
+    Response, Revision, Transaction, TransactionOperation, WatchRequest, WriteOperation, calls,
+    only,
 };
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -64,7 +64,7 @@ impl Drop for WaitGuard<'_> {
         let caller = self.caller.clone();
         drop(kv_runtime::spawn(async move {
             // Best effort: the key also expires with its lease.
-            drop(caller.write(delete(key)).await);
+            drop(caller.execute(delete(key)).await);
         }));
     }
 }
@@ -84,7 +84,7 @@ impl Caller {
         if request.key.is_empty() {
             return Err(errors::no_key());
         }
-        let (revision, _count, _previous) = write_result(self.write(delete(request.key)).await?)?;
+        let (revision, _count, _previous) = write_result(self.execute(delete(request.key)).await?)?;
         Ok(HeaderResponse { header: self.header(revision) })
     }
 
@@ -142,10 +142,8 @@ impl Caller {
         let check = Check::CreateRevision(Relation::Equal, Revision(unsigned(leader.rev)));
         let when = vec![Compare { keys: CompareKeys::One(leader.key.clone()), check }];
         let transaction = Transaction { when, then: vec![operation], otherwise: Vec::new() };
-        match self.write(WriteOperation::Transaction(transaction)).await? {
-            Response::Transaction { revision, result } => Ok((result.succeeded, revision)),
-            other => Err(mismatch(&other)),
-        }
+        let (revision, result) = self.call(calls::transact(transaction)).await?;
+        Ok((result.succeeded, revision))
     }
 
     async fn enqueue(&self, name: &Bytes, lease: i64, value: &Bytes) -> GrpcResult<Contender> {
@@ -155,13 +153,13 @@ impl Caller {
         let grant = WriteOperation::GrantLease { ttl_ms: DEFAULT_TTL_MS };
         let lease = match self.write_with_revision(grant).await?.2 {
             Response::Lease { lease, .. } => lease,
-            other => return Err(mismatch(&other)),
+            _ => return Err(mismatch()),
         };
         let caller = self.continued();
         let enqueued = caller.enqueue_with(name, signed(lease.0), value).await;
         if enqueued.is_err() {
             // If this fails too, the lease expires.
-            drop(caller.write(WriteOperation::RevokeLease { lease }).await);
+            drop(caller.call(calls::revoke_lease(lease)).await);
         }
         enqueued
     }
@@ -181,20 +179,17 @@ impl Caller {
             then: vec![put],
             otherwise: vec![TransactionOperation::Get { key: key.clone() }],
         };
-        let write = WriteRequest { tag: None, operation: WriteOperation::Transaction(transaction) };
-        let response = self.call_native(Request::Write(write)).await.map_err(|error| {
-            let status = self.status(&error);
-            // etcd implements this service with an internal client, whose errors have the code `Unknown`. It has no limits.
-            if matches!(error, Fault::LimitExceeded { .. }) {
-                status
-            } else {
-                Status::unknown(status.message())
-            }
-        })?;
-        let Response::Transaction { revision, result } = response else {
-            return Err(mismatch(&response));
-        };
-        let created = match result.into_inner().results.pop() {
+        let (revision, mut result) =
+            self.call_native(calls::transact(transaction)).await.map_err(|error| {
+                let status = self.status(&error);
+                // etcd implements this service with an internal client, whose errors have the code `Unknown`. It has no limits.
+                if matches!(error, Fault::LimitExceeded { .. }) {
+                    status
+                } else {
+                    Status::unknown(status.message())
+                }
+            })?;
+        let created = match result.results.pop() {
             // A retry with the same lease keeps its position in the queue.
             Some(Response::Value { found: Some(found), .. }) => {
                 let (created, is_same) = (found.create_revision, found.value == *value);
@@ -257,7 +252,7 @@ impl Caller {
                     after = revision
                 }
                 Ok((Response::Changes { changes, .. }, memory)) => return Ok((changes, memory)),
-                Ok((other, _)) => return Err(mismatch(&other)),
+                Ok(_) => return Err(mismatch()),
                 Err(Fault::Compacted { .. }) => return Ok(Default::default()),
                 Err(error) => return Err(self.status(&error)),
             }

@@ -10,7 +10,8 @@ use kv_state::{
     successor,
 };
 use kv_types::{
-    AdminRequest, AdminResponse, Fault, KeyRange, Projection, Request, Response, Revision,
+    Fault, KeyRange, Projection, Revision,
+    calls::{self, Page},
 };
 use tokio::time::Instant;
 use tonic::Code;
@@ -18,7 +19,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::{
     caller::{Caller, read_revision, signed},
-    errors::{self, GrpcResult, error, mismatch},
+    errors::{self, GrpcResult, error},
 };
 
 impl Caller {
@@ -146,10 +147,7 @@ impl Caller {
             consistency: kv_types::Consistency::AtLeast(revision),
         };
         loop {
-            let response = self.call(Request::Range(range_request.clone())).await?;
-            let Response::Page { items, more, .. } = response else {
-                return Err(mismatch(&response));
-            };
+            let Page { items, more, .. } = self.call(calls::page(range_request.clone())).await?;
             for item in &items {
                 for bytes in [&item.key, &item.value] {
                     hash.update(&(bytes.len() as u64).to_le_bytes());
@@ -183,12 +181,8 @@ impl Caller {
             return Err(errors::rejected(bad_target()));
         }
         let to = Some(self.view().node_of_member(request.target_id));
-        let transfer = AdminRequest::TransferLeader { from: None, to };
-        match self.call(Request::Admin(transfer)).await {
-            Ok(Response::Admin(AdminResponse::HandedOver { .. })) => {
-                Ok(HeaderResponse { header: None })
-            }
-            Ok(other) => Err(mismatch(&other)),
+        match self.call(calls::transfer_leader(None, to)).await {
+            Ok(_new_leader) => Ok(HeaderResponse { header: None }),
             Err(refused)
                 if [Code::FailedPrecondition, Code::InvalidArgument].contains(&refused.code()) =>
             {

@@ -72,7 +72,10 @@ async fn begin(
         match sent {
             // In the background, since a snapshot must not depend on a quorum.
             Ok(()) => drop(kv_runtime::spawn(async move {
-                caller.as_node().call(Request::Admin(AdminRequest::RecordBackup { unix_ms })).await
+                caller
+                    .as_node()
+                    .execute(Request::Admin(AdminRequest::RecordBackup { unix_ms }))
+                    .await
             })),
             // In the background, so that a client which does not read keeps no thread.
             Err(error) => {

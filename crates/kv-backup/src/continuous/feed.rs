@@ -6,11 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
-use kv_client::{
-    Client, Effect, Error, ErrorKind, all,
-    tools::{LeaseHistory as _, mismatch},
-};
-use kv_types::{Change, KeyRange, LeaseId, Response, Revision, WatchRequest};
+use kv_client::{Client, Effect, Error, ErrorKind, all, tools::LeaseHistory as _};
+use kv_types::{Change, KeyRange, LeaseId, Revision, WatchRequest, calls};
 use tokio::time::timeout;
 
 use super::segment::{Changes, Entry, Fingerprint};
@@ -155,11 +152,7 @@ impl Feed<'_> {
         let request =
             WatchRequest { ranges: vec![range], after, previous: false, wait_ms: WAIT_MS };
         loop {
-            let wait = Duration::from_millis(WAIT_MS.into());
-            let response = self.kv.changes(request.clone(), wait).await?;
-            let Response::Changes { revision, changes } = response else {
-                return Err(mismatch("a watch", &response, Effect::None));
-            };
+            let (revision, changes) = self.kv.call(calls::changes(request.clone())).await?;
             if revision > after {
                 return Ok((changes, revision));
             }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use kv_formats::jsonl::Object;
-use kv_types::{ClientReport, ManageRequest, ManageResponse, NodeReply, Survey};
+use kv_types::{ClientReport, NodeReply, Survey, calls};
 
 use super::{client, du::size_text, survey};
 use crate::args::{Clients, Format, Global};
@@ -61,8 +61,8 @@ pub(crate) async fn clients(global: &Global, step: Option<Clients>) -> Result<()
 }
 
 async fn disconnect(global: &Global, (node, connection): (u64, u64)) -> Result<(), Failure> {
-    let response = client(global)?.manage(ManageRequest::Disconnect { node, connection }).await;
-    if response.map_err(Failure::Write)? != ManageResponse::Disconnected(true) {
+    let was_open = client(global)?.manage(calls::disconnect(node, connection)).await;
+    if !was_open.map_err(Failure::Write)? {
         narrate(&format!("connection {node}-{connection} is not open"));
         return Err(Failure::No);
     }

@@ -1,19 +1,13 @@
 //! The backups on record, and the users and roles.
 
-use kv_types::{
-    AdminRequest, AdminResponse, BackupRequest, Fault, revocation::Revocation, unix_ms,
-};
+use kv_types::{Fault, calls, revocation::Revocation, unix_ms};
 use serde_json::{Value, json};
 
-use super::store::{Store, unexpected_response};
+use super::store::Store;
 
 pub(super) async fn backups(store: &Store<'_>) -> Result<Value, Fault> {
-    let AdminResponse::Backups(backups) =
-        store.admin(AdminRequest::Backup(BackupRequest::List)).await?
-    else {
-        return Err(unexpected_response());
-    };
-    let backups = backups.into_inner().list;
+    let backups = store.call(calls::backups()).await?;
+    let backups = backups.list;
     let now_ms = unix_ms(kv_runtime::wall_clock());
     let listed = backups.iter().map(|backup| {
         json!({
@@ -31,9 +25,7 @@ pub(super) async fn backups(store: &Store<'_>) -> Result<Value, Fault> {
 }
 
 pub(super) async fn access(store: &Store<'_>) -> Result<Value, Fault> {
-    let AdminResponse::Access(report) = store.admin(AdminRequest::Access).await? else {
-        return Err(unexpected_response());
-    };
+    let report = store.call(calls::access()).await?;
     let users = report.users.iter().map(|user| {
         let login = match (user.is_anonymous(), user.has_secret) {
             (true, _) => "none",

@@ -4,15 +4,14 @@ use bytes::Bytes;
 use kv_formats::kubernetes::{foreign_directory, is_object};
 use kv_state::access::{Keys, Need};
 use kv_types::{
-    AdminRequest, AdminResponse, Check, Compare, CompareKeys, Fault, Growing, KeyRange, KeyValue,
-    LeaseId, Projection, Relation, Revision, SpaceRequest, SpaceSum, Transaction,
-    TransactionOperation, WriteOperation,
+    Check, Compare, CompareKeys, Fault, KeyRange, KeyValue, LeaseId, Projection, Relation,
+    Revision, SpaceRequest, SpaceSum, Transaction, TransactionOperation, WriteOperation, calls,
 };
 use serde_json::{Map, Value, json};
 
 use super::{
     base64,
-    store::{Cursor, Store, unexpected_response},
+    store::{Cursor, Store},
     writes::{OBJECTS_MAX, Writes, guarded},
 };
 use crate::query::Query;
@@ -39,11 +38,8 @@ pub(super) async fn space(store: &Store<'_>, query: Query<'_>) -> Result<Value, 
             return Err(Fault::BadInput { reason });
         }
         let request = SpaceRequest { prefix: prefix.clone(), depth: 1, from, consistency };
-        let AdminResponse::Space(page) = store.admin(AdminRequest::Space(Growing(request))).await?
-        else {
-            return Err(unexpected_response());
-        };
-        next = sum.add_page(page.into_inner());
+        let page = store.call(calls::space(request)).await?;
+        next = sum.add_page(page);
     }
     let report = sum.finish();
     let listed = report.prefixes.iter().take(LISTED_MAX);

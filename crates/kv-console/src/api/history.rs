@@ -3,14 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_types::{Change, Fault, KeyRange, KeyValue, Revision};
+use kv_types::{Change, Fault, KeyRange, KeyValue, Revision, calls::UnexpectedResponse};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{
-    describe_change, kind,
-    store::{Store, unexpected_response},
-};
+use super::{describe_change, kind, store::Store};
 use crate::query::Query;
 
 /// The number of revisions in a page.
@@ -131,7 +128,7 @@ impl Walk {
             // The page was full before it reached `at`. It holds at least one revision, so this ends.
             self.span = upto.since(after).min(self.at.since(after) / 2);
             if self.span == 0 {
-                return Err(unexpected_response());
+                return Err(UnexpectedResponse.into());
             }
         }
     }

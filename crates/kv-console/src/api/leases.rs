@@ -2,15 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use kv_types::{
-    AdminRequest, AdminResponse, Fault, KeyValue, LeaseId, LeaseStatus, NATIVE_LOCKS, lock_queue,
-};
+use kv_types::{Fault, KeyValue, LeaseId, LeaseStatus, NATIVE_LOCKS, calls, lock_queue};
 use serde_json::{Value, json};
 
-use super::{
-    base64, lease_id, preview,
-    store::{Store, unexpected_response},
-};
+use super::{base64, lease_id, preview, store::Store};
 use crate::query::Query;
 
 /// The number of leases in a page, and of keys that are listed for each.
@@ -25,7 +20,7 @@ const CLIENTS_MAX: usize = 10;
 /// Lists the leases, starting at the id `from`.
 pub(super) async fn list(store: &Store<'_>, query: Query<'_>) -> Result<Value, Fault> {
     let from = query.number("from")?.unwrap_or(LeaseId::NONE);
-    let all = leases(store, AdminRequest::Leases).await?;
+    let all = store.call(calls::leases()).await?;
     let rest = &all[all.partition_point(|it| it.lease < from)..];
     let (page, rest) = rest.split_at(rest.len().min(LEASES_MAX));
     Ok(json!({
@@ -44,14 +39,7 @@ pub(super) async fn get(store: &Store<'_>, query: Query<'_>) -> Result<Value, Fa
 
 /// Returns a lease, unless it has ended.
 pub(super) async fn find(store: &Store<'_>, lease: LeaseId) -> Result<Option<LeaseStatus>, Fault> {
-    Ok(leases(store, AdminRequest::Lease { lease }).await?.pop())
-}
-
-async fn leases(store: &Store<'_>, request: AdminRequest) -> Result<Vec<LeaseStatus>, Fault> {
-    let AdminResponse::Leases(leases) = store.admin(request).await? else {
-        return Err(unexpected_response());
-    };
-    Ok(leases)
+    store.call(calls::lease(lease)).await
 }
 
 async fn describe(
@@ -75,11 +63,7 @@ async fn describe(
 
 /// Lists the native locks and those of etcd's clients. The first client of each holds it.
 pub(super) async fn locks(store: &Store<'_>) -> Result<Value, Fault> {
-    let AdminResponse::LockKeys(mut keys) =
-        store.admin(AdminRequest::LockKeys { queue: None }).await?
-    else {
-        return Err(unexpected_response());
-    };
+    let mut keys = store.call(calls::lock_keys(None)).await?;
     keys.sort_unstable_by_key(|item| item.create_revision);
     let mut queues = BTreeMap::<_, Vec<&KeyValue>>::new();
     for item in &keys {

@@ -1,13 +1,10 @@
 //! Live updates: a long poll that names the keys that have changed, so that the page can reload what it shows of them.
 
 use bytes::Bytes;
-use kv_types::{Fault, Response, WatchRequest};
+use kv_types::{Fault, Response, WatchRequest, calls::UnexpectedResponse};
 use serde_json::{Value, json};
 
-use super::{
-    describe_change,
-    store::{Store, unexpected_response},
-};
+use super::{describe_change, store::Store};
 use crate::query::Query;
 
 /// Below the idle timeout of common proxies.
@@ -38,7 +35,7 @@ pub(super) async fn watch(store: &Store<'_>, query: Query<'_>) -> Result<Value, 
         | Err(Fault::Compacted { .. } | Fault::TooLarge { .. } | Fault::ResponseTooLarge { .. }) => {
             reload_all()
         }
-        Ok(_) => Err(unexpected_response()),
+        Ok(_) => Err(UnexpectedResponse.into()),
         Err(error) => Err(error),
     }
 }

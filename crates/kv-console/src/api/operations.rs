@@ -4,11 +4,13 @@ use std::cmp::Reverse;
 
 use hyper::StatusCode;
 use kv_types::{
-    Fault, Limit, LimitUse, ManageRequest, ManageResponse, NodeReply, Survey, merge_events,
+    Fault, Limit, LimitUse, NodeReply, Survey,
+    calls::{self, ManageCall},
+    merge_events,
 };
 use serde_json::{Value, json};
 
-use super::store::{Store, TIMEOUT, unexpected_response};
+use super::store::{Store, TIMEOUT};
 use crate::{
     query::Query,
     response::{HttpResponse, JSON, reply},
@@ -17,8 +19,8 @@ use crate::{
 /// The rows of a table. `kvctl` lists all.
 const ROWS_MAX: usize = 500;
 
-async fn manage(store: &Store<'_>, request: ManageRequest) -> Result<ManageResponse, Fault> {
-    store.service.manage(store.ctx, request, TIMEOUT).await
+async fn manage<T>(store: &Store<'_>, call: ManageCall<T>) -> Result<T, Fault> {
+    Ok(call.decoder.decode(store.service.manage(store.ctx, call.request, TIMEOUT).await?)?)
 }
 
 /// Returns the reports of the members that have responded, and a description of each other one.
@@ -26,9 +28,7 @@ async fn survey(
     store: &Store<'_>,
     what: Survey,
 ) -> Result<(Vec<(u64, NodeReply)>, Vec<String>), Fault> {
-    let ManageResponse::Survey(replies) = manage(store, ManageRequest::Survey(what)).await? else {
-        return Err(unexpected_response());
-    };
+    let replies = manage(store, calls::survey(what)).await?;
     let (mut reports, mut missing) = (Vec::new(), Vec::new());
     for (node, reply) in replies {
         match reply {
@@ -41,10 +41,7 @@ async fn survey(
 
 /// Lists the limits, the fullest first.
 pub(super) async fn limits(store: &Store<'_>) -> Result<Value, Fault> {
-    let ManageResponse::LimitUsage(mut usage) = manage(store, ManageRequest::LimitUsage).await?
-    else {
-        return Err(unexpected_response());
-    };
+    let mut usage = manage(store, calls::limit_usage()).await?;
     usage.sort_by_key(|it| Reverse(it.percent()));
     let describe = |usage: &LimitUse| {
         let Limit { subject, resource, max } = &usage.limit;
@@ -92,7 +89,7 @@ pub(super) async fn events(store: &Store<'_>) -> Result<Value, Fault> {
 
 pub(super) async fn disconnect(store: &Store<'_>, query: Query<'_>) -> Result<HttpResponse, Fault> {
     let (node, connection) = (query.required_number("node")?, query.required_number("id")?);
-    let response = manage(store, ManageRequest::Disconnect { node, connection }).await?;
-    let body = json!({ "was_open": response == ManageResponse::Disconnected(true) });
+    let was_open = manage(store, calls::disconnect(node, connection)).await?;
+    let body = json!({ "was_open": was_open });
     Ok(reply(StatusCode::OK, JSON, body.to_string()))
 }

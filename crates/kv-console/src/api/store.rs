@@ -5,9 +5,10 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use bytes::Bytes;
 use kv_service::{Charge, Op, Operation, RequestContext, Service};
 use kv_state::access::{Keys, Need};
+use kv_types::calls::{Call, Page};
 use kv_types::{
-    AdminRequest, AdminResponse, Change, Consistency, Fault, GetRequest, KeyRange, KeyValue,
-    Permission, Projection, RangeRequest, Request, Response, Revision, WatchRequest,
+    Change, Consistency, Fault, GetRequest, KeyRange, KeyValue, Permission, Projection,
+    RangeRequest, Request, Response, Revision, WatchRequest, calls,
 };
 use serde::Serialize;
 
@@ -70,15 +71,12 @@ impl<'a> Store<'a> {
         Ok(parts)
     }
 
-    pub(super) async fn call(&self, request: Request) -> Result<Response, Fault> {
+    pub(super) async fn execute(&self, request: Request) -> Result<Response, Fault> {
         self.service.call(self.ctx, Op::new(request, TIMEOUT)).await
     }
 
-    pub(super) async fn admin(&self, request: AdminRequest) -> Result<AdminResponse, Fault> {
-        let Response::Admin(response) = self.call(Request::Admin(request)).await? else {
-            return Err(unexpected_response());
-        };
-        Ok(response)
+    pub(super) async fn call<T>(&self, call: Call<T>) -> Result<T, Fault> {
+        Ok(call.decoder.decode(self.execute(call.request).await?)?)
     }
 
     /// Returns a revision that includes every acknowledged write. Later reads see at least that state.
@@ -97,10 +95,10 @@ impl<'a> Store<'a> {
         revision: Option<Revision>,
     ) -> Result<(Option<KeyValue>, Charge), Fault> {
         let request = GetRequest { key: key.clone(), revision, consistency: self.consistency() };
-        let read = self.service.call_charged(self.ctx, Op::new(Request::Get(request), TIMEOUT));
-        let (Response::Value { found, .. }, memory) = read.await? else {
-            return Err(unexpected_response());
-        };
+        let Call { request, decoder } = calls::get(request);
+        let (response, memory) =
+            self.service.call_charged(self.ctx, Op::new(request, TIMEOUT)).await?;
+        let (_revision, found) = decoder.decode(response)?;
         Ok((found, memory))
     }
 
@@ -108,8 +106,9 @@ impl<'a> Store<'a> {
     pub(super) async fn count(&mut self, prefix: &Bytes, limit: u64) -> Result<u64, Fault> {
         let mut total = 0;
         for part in self.readable_in(prefix)? {
-            let response = self.range(part, limit - total, Projection::Count).await?;
-            let Response::Count { count, .. } = response else { return Err(unexpected_response()) };
+            let (revision, count) =
+                self.call(calls::count(self.range(part, limit - total, Projection::Count))).await?;
+            self.revision.get_or_insert(revision);
             total += count;
             if total >= limit {
                 break;
@@ -125,19 +124,13 @@ impl<'a> Store<'a> {
         after: Revision,
     ) -> Result<(Vec<Change>, Revision), Fault> {
         let request = WatchRequest { ranges: ranges.to_vec(), after, previous: false, wait_ms: 0 };
-        let Response::Changes { changes, revision } = self.call(Request::Watch(request)).await?
-        else {
-            return Err(unexpected_response());
-        };
+        let (revision, changes) = self.call(calls::changes(request)).await?;
         Ok((changes, revision))
     }
 
     /// Returns the last revision at or before a time.
     pub(super) async fn revision_at(&self, unix_ms: u64) -> Result<Revision, Fault> {
-        let response = self.admin(AdminRequest::RevisionAt { unix_ms }).await?;
-        let AdminResponse::RevisionAt { revision, .. } = response else {
-            return Err(unexpected_response());
-        };
+        let (revision, _oldest_unix_ms) = self.call(calls::revision_at(unix_ms)).await?;
         let reason = "the history has no times that far back: choose a later time";
         revision.ok_or_else(|| Fault::BadInput { reason: reason.to_owned() })
     }
@@ -150,10 +143,7 @@ impl<'a> Store<'a> {
         if self.is_stale {
             return Ok(changes.iter().map(|_| Stamp::default()).collect());
         }
-        let AdminResponse::Stamps(stamps) = self.admin(AdminRequest::Stamps { changes }).await?
-        else {
-            return Err(unexpected_response());
-        };
+        let stamps = self.call(calls::stamps(changes)).await?;
         let stamps = stamps.into_iter().map(|stamp| Stamp {
             unix_ms: Some(stamp.unix_ms).filter(|unix_ms| *unix_ms != 0),
             user: Some(stamp.user).filter(|user| !user.is_empty()),
@@ -161,20 +151,9 @@ impl<'a> Store<'a> {
         Ok(stamps.collect())
     }
 
-    async fn range(
-        &mut self,
-        range: KeyRange,
-        limit: u64,
-        projection: Projection,
-    ) -> Result<Response, Fault> {
+    fn range(&self, range: KeyRange, limit: u64, projection: Projection) -> RangeRequest {
         let (limit, revision, consistency) = (Some(limit), self.pinned, self.consistency());
-        let request =
-            RangeRequest { range, limit, reverse: false, projection, revision, consistency };
-        let response = self.call(Request::Range(request)).await?;
-        if let Response::Page { revision, .. } | Response::Count { revision, .. } = response {
-            self.revision.get_or_insert(revision);
-        }
-        Ok(response)
+        RangeRequest { range, limit, reverse: false, projection, revision, consistency }
     }
 
     pub(super) fn consistency(&self) -> Consistency {
@@ -222,21 +201,15 @@ impl Cursor {
         projection: Projection,
     ) -> Result<Option<Vec<KeyValue>>, Fault> {
         let Some(range) = self.rest.front().cloned() else { return Ok(None) };
-        let Response::Page { items, more, .. } =
-            store.range(range, limit as u64, projection).await?
-        else {
-            return Err(unexpected_response());
-        };
+        let call = calls::page(store.range(range, limit as u64, projection));
+        let Page { revision, items, more } = store.call(call).await?;
+        store.revision.get_or_insert(revision);
         match items.last().filter(|_| more) {
             Some(last) => self.seek(&[&last.key, &b"\0"[..]].concat().into()),
             None => drop(self.rest.pop_front()),
         }
         Ok(Some(items))
     }
-}
-
-pub(super) fn unexpected_response() -> Fault {
-    Fault::BadInput { reason: "unexpected response from the store".to_owned() }
 }
 
 /// Sorts ranges, and joins those that overlap or touch.

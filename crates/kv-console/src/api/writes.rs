@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use kv_formats::kubernetes::Writer;
 use kv_types::{
-    Check, Compare, CompareKeys, Fault, LeaseId, Relation, Request, Response, Revision,
-    Transaction, TransactionOperation, WriteOperation, WriteRequest,
+    Check, Compare, CompareKeys, Fault, LeaseId, Relation, Response, Revision, Transaction,
+    TransactionOperation, WriteOperation, calls::UnexpectedResponse,
 };
 
-use super::store::{Store, unexpected_response};
+use super::store::Store;
 
 /// The most objects that one edit writes.
 pub(super) const OBJECTS_MAX: usize = 1_000;
@@ -67,9 +67,9 @@ impl Writes {
         self.objects.run(write).await?;
         if let Some(operation) = self.remainder.filter(|_| is_complete.load(Ordering::Relaxed)) {
             let Response::Transaction { revision, result } =
-                store.call(Request::Write(WriteRequest { tag: None, operation })).await?
+                store.execute(operation.into()).await?
             else {
-                return Err(unexpected_response());
+                return Err(UnexpectedResponse.into());
             };
             return Ok(result.succeeded.then_some(revision));
         }
@@ -79,13 +79,13 @@ impl Writes {
 
 async fn commit(store: &Store<'_>, operation: WriteOperation) -> Result<Option<Revision>, Fault> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "these writes have no other responses")]
-    Ok(match store.call(Request::Write(WriteRequest { tag: None, operation })).await? {
+    Ok(match store.execute(operation.into()).await? {
         Response::Written { revision, .. } | Response::Deleted { revision, .. } => Some(revision),
         Response::Transaction { revision, result } => {
             let is_void = matches!(*result.results, [Response::Deleted { count: 0, .. }]);
             (result.succeeded && !is_void).then_some(revision)
         }
         Response::Refused { .. } => None,
-        _ => return Err(unexpected_response()),
+        _ => return Err(UnexpectedResponse.into()),
     })
 }

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_types::{
-    CompareKeys, Consistency, GetRequest, LeaseId, OrderedOperation, OrderedTransaction,
-    RangeRequest, Response, Revision, SpaceRequest, TokenId, WatchRequest,
+    AdminResponse, CompareKeys, Consistency, GetRequest, LeaseId, Listed, OrderedOperation,
+    OrderedTransaction, RangeRequest, Response, Revision, SpaceRequest, TokenId, WatchRequest,
 };
 use serde::{Deserialize, Serialize};
 
 use super::holds::Hold;
 
-/// The response to a [`ReadRequest::Barrier`], which its caller ignores.
-pub(crate) const CAUGHT_UP: Response = Response::Value { revision: Revision::ZERO, found: None };
+/// The response to a [`ReadRequest::Barrier`].
+pub(crate) const CAUGHT_UP: Response = Response::Admin(AdminResponse::Listed(Listed::CaughtUp));
 
 /// A read of the applied state. Followers forward it in its serialized form, so new variants go at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -45,7 +45,7 @@ pub enum ReadRequest {
     Space(SpaceRequest),
     /// A `Range` or `Changes` that also sees the history that backups hold.
     Held(Box<Self>),
-    /// The expiry that a token has been extended to. It is returned as a count of milliseconds since the Unix epoch, or 0.
+    /// The expiry that a token has been extended to.
     TokenExpiry(TokenId),
     /// Leases or limits.
     Listing(Listing),

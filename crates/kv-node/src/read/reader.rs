@@ -126,10 +126,10 @@ impl Reader {
                 Self { state: self.state.with_held_history(), ..self.clone() }
                     .read(request, account, until)
             }
-            ReadRequest::TokenExpiry(token) => Ok(Response::Count {
-                revision: self.state.applied().revision,
-                count: self.state.access().token_expiry_ms(*token).unwrap_or(0),
-            }),
+            ReadRequest::TokenExpiry(token) => {
+                let expiry = Listed::TokenExpiry(self.state.access().token_expiry_ms(*token));
+                Ok(Response::Admin(AdminResponse::Listed(expiry)))
+            }
             ReadRequest::Listing(listing) => {
                 Ok(Response::Admin(AdminResponse::Listed(self.list(*listing, account, until)?)))
             }

@@ -131,9 +131,8 @@ async fn send(unscoped: &Client, request: Request) -> kv_client::Result<Response
         Request::Write(WriteRequest {
             operation: revoke @ WriteOperation::RevokeLease { .. },
             ..
-        }) => unscoped.write(revoke, None).await,
-        Request::Write(write) => kv.write(write.operation, None).await,
-        Request::Admin(request) => kv.administer(request).await,
+        }) => unscoped.execute(revoke.into()).await,
+        request @ (Request::Write(_) | Request::Admin(_)) => kv.execute(request).await,
         Request::Get(request) => {
             let mut get = kv.get(request.key);
             if let Some(revision) = request.revision {

@@ -12,12 +12,12 @@ use kv_types::{
     ttl::Ttls,
 };
 
+use super::Conditional;
 use super::single::SingleWrite;
-use super::{Conditional, mismatch};
 use crate::client::Client;
 use crate::coordination::fence::Fence;
 use crate::coordination::lock::LockGuard;
-use crate::error::{Effect, Error, Result};
+use crate::error::{Effect, Error, Result, mismatch};
 use crate::kv::keys::{IntoBytes, check_key};
 
 /// Keys per request of [`DeleteRange::in_batches`]; within the server's limits even for the longest keys.
@@ -199,7 +199,7 @@ impl IntoFuture for Delete {
             if let Response::Deleted { revision, count, previous } = response {
                 Ok(Deleted { revision, count, previous })
             } else {
-                Err(mismatch("a delete", &response, Effect::Unknown))
+                Err(mismatch(Effect::Unknown))
             }
         })
     }
@@ -259,7 +259,7 @@ impl IntoFuture for ConditionalDelete {
                 Response::Refused { revision, current } => {
                     Ok(Conditional::Refused { revision, current })
                 }
-                other => Err(mismatch("a conditional delete", &other, Effect::Unknown)),
+                _ => Err(mismatch(Effect::Unknown)),
             }
         })
     }
@@ -379,7 +379,7 @@ impl IntoFuture for DeleteRange {
             if let Response::Deleted { revision, count, previous } = response {
                 Ok(Deleted { revision, count, previous })
             } else {
-                Err(mismatch("a delete of a range", &response, Effect::Unknown))
+                Err(mismatch(Effect::Unknown))
             }
         })
     }

@@ -5,11 +5,10 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kv_types::{GetRequest, KeyValue, Request, Response, Revision};
+use kv_types::{GetRequest, KeyValue, Revision, calls};
 
-use super::mismatch;
 use crate::client::Client;
-use crate::error::{Effect, Result};
+use crate::error::Result;
 use crate::kv::consistency::Consistency;
 use crate::kv::history::Point;
 use crate::kv::keys::check_key;
@@ -103,17 +102,13 @@ impl Get {
 
     async fn run(self) -> Result<ReadAt> {
         check_key(&self.key)?;
-        let request = Request::Get(GetRequest {
+        let call = calls::get(GetRequest {
             key: self.key,
             revision: self.client.revision_of(self.point).await?,
             consistency: self.client.resolve(self.consistency),
         });
-        let response = self.client.read(request, self.timeout).await?;
-        if let Response::Value { revision, found } = response {
-            Ok(ReadAt { revision, found })
-        } else {
-            Err(mismatch("a get", &response, Effect::None))
-        }
+        let (revision, found) = self.client.read(call, self.timeout).await?;
+        Ok(ReadAt { revision, found })
     }
 }
 

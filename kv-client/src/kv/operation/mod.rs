@@ -16,7 +16,7 @@ pub use put::{ConditionalPut, Put, Written};
 pub(crate) use range::restart_if_compacted;
 pub use range::{Count, Counted, Cursor, Page, Range, RangeStream};
 
-use kv_types::{KeyValue, Response, Revision};
+use kv_types::{KeyValue, Revision};
 
 use crate::error::{Effect, Error, ErrorKind, Result};
 
@@ -96,28 +96,4 @@ impl<T> Conditional<T> {
             }
         }
     }
-}
-
-/// Returns the error for an unexpected response. If the request was a write, it may have taken effect.
-pub fn mismatch(request: &str, response: &Response, effect: Effect) -> Error {
-    let got = match response {
-        Response::Session { .. } => "a session",
-        Response::Written { .. } => "the answer of a put",
-        Response::Deleted { .. } => "the answer of a delete",
-        Response::Refused { .. } => "a refused condition",
-        Response::Value { .. } => "a value",
-        Response::Page { .. } => "a page",
-        Response::Count { .. } => "a count",
-        Response::Admin(_) => "something about the cluster",
-        Response::Transaction { .. } => "the answer of a transaction",
-        Response::Lease { .. } => "a lease",
-        Response::Compacted { .. } => "a compaction",
-        Response::Changes { .. } => "changes",
-    };
-    Error::new(
-        ErrorKind::Protocol,
-        effect,
-        format!("unexpected answer to {request}: {got}"),
-        "the client and the node are incompatible; check their versions",
-    )
 }

@@ -12,13 +12,13 @@ use kv_types::{
     WriteOperation, ttl::Ttls,
 };
 
+use super::Conditional;
 use super::single::SingleWrite;
-use super::{Conditional, mismatch};
 use crate::client::Client;
 use crate::coordination::fence::Fence;
 use crate::coordination::lease::Lease;
 use crate::coordination::lock::LockGuard;
-use crate::error::{Effect, Error, Result};
+use crate::error::{Effect, Error, Result, mismatch};
 use crate::kv::keys::{IntoBytes, check_key, check_value};
 use crate::kv::ttl::checked_ms;
 
@@ -337,7 +337,7 @@ impl IntoFuture for Put {
             if let Response::Written { revision, previous } = response {
                 Ok(Written { revision, previous })
             } else {
-                Err(mismatch("a put", &response, Effect::Unknown))
+                Err(mismatch(Effect::Unknown))
             }
         })
     }
@@ -435,7 +435,7 @@ impl IntoFuture for ConditionalPut {
                 Response::Refused { revision, current } => {
                     Ok(Conditional::Refused { revision, current })
                 }
-                other => Err(mismatch("a conditional put", &other, Effect::Unknown)),
+                _ => Err(mismatch(Effect::Unknown)),
             }
         })
     }

@@ -10,9 +10,8 @@ use std::time::{Duration, SystemTime};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{Stream, TryStreamExt as _};
-use kv_types::{KeyRange, KeyValue, Projection, RangeRequest, Request, Response, Revision};
+use kv_types::{KeyRange, KeyValue, Projection, RangeRequest, Revision, calls};
 
-use super::mismatch;
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::kv::consistency::Consistency;
@@ -229,7 +228,7 @@ impl Range {
                 (self.range, self.reverse, self.client.revision_of(self.point).await?, consistency)
             }
         };
-        let request = Request::Range(RangeRequest {
+        let call = calls::page(RangeRequest {
             range: range.clone(),
             limit: self.limit,
             reverse,
@@ -237,10 +236,8 @@ impl Range {
             revision,
             consistency: self.client.resolve(Some(consistency)),
         });
-        let response = self.client.read(request, self.timeout).await?;
-        let Response::Page { revision: read_at, items, more } = response else {
-            return Err(mismatch("a range", &response, Effect::None));
-        };
+        let calls::Page { revision: read_at, items, more } =
+            self.client.read(call, self.timeout).await?;
         // Further pages are read at the requested revision, or else at that of the first page.
         let revision = revision.unwrap_or(read_at);
         let next = match (more, items.last()) {
@@ -439,7 +436,7 @@ impl IntoFuture for Count {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let request = Request::Range(RangeRequest {
+            let call = calls::count(RangeRequest {
                 range: self.range,
                 limit: None,
                 reverse: false,
@@ -447,12 +444,8 @@ impl IntoFuture for Count {
                 revision: self.client.revision_of(self.point).await?,
                 consistency: self.client.resolve(self.consistency),
             });
-            let response = self.client.read(request, self.timeout).await?;
-            if let Response::Count { count, revision } = response {
-                Ok(Counted { count, revision })
-            } else {
-                Err(mismatch("a count", &response, Effect::None))
-            }
+            let (revision, count) = self.client.read(call, self.timeout).await?;
+            Ok(Counted { count, revision })
         })
     }
 }

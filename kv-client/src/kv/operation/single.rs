@@ -6,10 +6,9 @@ use kv_types::{
     WriteOperation, ttl::Ttls,
 };
 
-use super::mismatch;
 use crate::client::Client;
 use crate::coordination::fence::Fence;
-use crate::error::{Effect, Result};
+use crate::error::{Effect, Result, mismatch};
 
 /// A transaction with a single write.
 pub(super) struct SingleWrite(Transaction);
@@ -42,7 +41,7 @@ impl SingleWrite {
         let response =
             client.write_with_ttls(WriteOperation::Transaction(self.0), ttls, fence).await?;
         let Response::Transaction { revision, result } = response else {
-            return Err(mismatch("a transaction", &response, Effect::Unknown));
+            return Err(mismatch(Effect::Unknown));
         };
         match result.into_inner().results.pop() {
             Some(Response::Value { found, .. }) => {

@@ -1,15 +1,17 @@
 //! The routing of requests that older nodes do not support.
 
+use kv_types::calls;
+
 use super::*;
 use crate::{Client, fake::Fake};
 
 /// Sends a request that needs the newest protocol version to nodes 1 to `count`.
-async fn request(fake: &Fake, count: u64) -> Result<ManageResponse> {
+async fn request(fake: &Fake, count: u64) -> Result<u64> {
     let kv = Client::builder()
         .connector(fake.connector().await)
         .endpoints((1..=count).map(|id| fake.address(id)))
         .connect_lazily()?;
-    kv.manage(ManageRequest::AccessDigest).await
+    kv.manage(calls::access_digest()).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -18,7 +20,7 @@ async fn newer_request_skips_old_nodes() {
     fake.install(1, "0.7.0", (6, 12));
     fake.install(2, "0.7.0", (6, 12));
     let start = Instant::now();
-    let from_node_3 = Ok(ManageResponse::AccessDigest(3));
+    let from_node_3 = Ok(3);
     assert_eq!(request(&fake, 3).await, from_node_3, "although node 1 is the leader");
 
     let error = request(&fake, 2).await.expect_err("no node supports it");

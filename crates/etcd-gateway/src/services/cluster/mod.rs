@@ -13,8 +13,8 @@ use etcd_wire::messages::{
 use kv_service::{main_address, peer_addresses, url_address};
 use kv_state::access::Need;
 use kv_types::{
-    AdminRequest, AdminResponse, ChangeRefusal, Fault, Growing, MemberChange, MemberStatus,
-    MemberUpdate, NewMember, Request, Response, Revision,
+    ChangeRefusal, Fault, Growing, MemberChange, MemberStatus, MemberUpdate, NewMember, Revision,
+    calls::{self, Call},
 };
 use raft_core::{Membership, NodeId};
 use tokio::time::{Instant, sleep, timeout};
@@ -23,7 +23,7 @@ use tonic::{Code, Status};
 use self::reconfig_check::{Voter, check_addition, check_removal, not_enough_started, unhealthy};
 use crate::{
     caller::Caller,
-    errors::{self, GrpcResult, error, mismatch},
+    errors::{self, GrpcResult, error},
 };
 
 /// The interval at which a promotion is retried while a connected learner catches up.
@@ -56,7 +56,7 @@ impl Caller {
     /// Lists the members. Unless the request is linearizable, falls back to the local view without a quorum, because
     /// that is when clients look for other endpoints.
     pub(crate) async fn members(&self, request: MemberListRequest) -> GrpcResult<MembersResponse> {
-        let confirmed = self.member_request(AdminRequest::Members);
+        let confirmed = self.member_request(calls::members());
         if request.linearizable {
             confirmed.await?;
         } else {
@@ -73,12 +73,14 @@ impl Caller {
     }
 
     /// Sends a membership request, and retries while another change is in progress: etcd's clients do not retry.
-    async fn member_request(&self, request: AdminRequest) -> GrpcResult<Vec<MemberStatus>> {
+    async fn member_request(
+        &self,
+        call: Call<(Revision, Vec<MemberStatus>)>,
+    ) -> GrpcResult<Vec<MemberStatus>> {
         let deadline = Instant::now() + self.timeout / 2;
         loop {
-            match self.call_native(Request::Admin(request.clone())).await {
-                Ok(Response::Admin(AdminResponse::Members { members, .. })) => return Ok(members),
-                Ok(other) => return Err(mismatch(&other)),
+            match self.call_native(call.clone()).await {
+                Ok((_revision, members)) => return Ok(members),
                 Err(Fault::ChangeRefused { retry_after_ms: pause_ms @ 1.., .. })
                     if Instant::now() < deadline =>
                 {
@@ -151,13 +153,13 @@ impl Caller {
     }
 
     async fn change(&self, change: MemberChange) -> GrpcResult<Vec<MemberStatus>> {
-        self.member_request(AdminRequest::ChangeMembers { changes: vec![change] }).await
+        self.member_request(calls::change_members(vec![change])).await
     }
 
     /// Authorizes a change, and returns the current members.
     async fn members_before_change(&self) -> GrpcResult<Vec<MemberStatus>> {
         self.authorize(Need::Operate)?;
-        self.member_request(AdminRequest::Members).await
+        self.member_request(calls::members()).await
     }
 
     /// Returns the voters if `etcd.strict-reconfig-check` is set. The check needs no quorum.

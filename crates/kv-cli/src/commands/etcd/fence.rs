@@ -16,7 +16,7 @@ use etcd_wire::{
 use kv_client::{Client, ErrorKind};
 use kv_types::{
     AccessBackup, AccessChange, IMPORT_MARKER, Redacted, RestoreMode, STANDBY_MARKER, UserBackup,
-    WriteOperation,
+    calls,
 };
 
 use super::source::Source;
@@ -77,7 +77,7 @@ impl Fence {
         let (name, roles) = (STANDBY_MARKER.to_owned(), vec![self.ticket()]);
         backup.users.push(UserBackup { name, hash: Redacted::default(), roles });
         let change = AccessChange::Restore { backup, mode: RestoreMode::Apply };
-        match kv.write(WriteOperation::Access(change), None).await {
+        match kv.call(calls::change_access(change)).await {
             Err(error) if error.kind() == ErrorKind::Refused => Err(Failure::refused(
                 format!("the cut-over was cancelled, or its users were refused: {error}"),
                 "run the command again",

@@ -3,9 +3,7 @@
 use std::collections::BTreeSet;
 
 use kv_client::{Client, Credentials, ErrorKind};
-use kv_types::{
-    AccessChange, AccessReport, METRICS, ROOT, Secret, UserReport, WriteOperation, show_name,
-};
+use kv_types::{AccessChange, AccessReport, METRICS, ROOT, Secret, UserReport, calls, show_name};
 
 use super::file::{User, Wanted};
 use crate::args::Global;
@@ -51,7 +49,7 @@ async fn has_secret(global: &Global, user: &str, secret: &Secret) -> Result<bool
 
 async fn take(kv: &Client, steps: Vec<Step>) -> kv_client::Result<()> {
     for (change, words) in steps {
-        kv.write(WriteOperation::Access(change), None).await?;
+        kv.call(calls::change_access(change)).await?;
         narrate(&words);
     }
     Ok(())

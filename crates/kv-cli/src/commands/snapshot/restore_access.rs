@@ -3,13 +3,8 @@
 //! They are checked before the first key is written, and applied after the last, so that no client sees a part of the keys.
 
 use kv_backup::snapshot::{SavedAccess, counts};
-use kv_client::{
-    Client, Effect, Error, ErrorKind,
-    tools::{LOGIN_HINT, mismatch},
-};
-use kv_types::{
-    AccessBackup, AccessChange, Response, RestoreMode, Revision, WriteOperation, units::Warning,
-};
+use kv_client::{Client, Effect, Error, ErrorKind, tools::LOGIN_HINT};
+use kv_types::{AccessBackup, AccessChange, RestoreMode, Revision, calls, units::Warning};
 
 use crate::args::Global;
 use crate::commands::protection::{has_open_peer_port, is_open, warn_of_open_peer_port};
@@ -105,11 +100,7 @@ impl AccessRestore {
 
     async fn send(&self, kv: &Client, mode: RestoreMode) -> Result<Revision, Error> {
         let change = AccessChange::Restore { backup: self.backup.clone(), mode };
-        let response = kv.write(WriteOperation::Access(change), None).await?;
-        let Response::Written { revision, .. } = response else {
-            return Err(mismatch("a restore of users and roles", &response, Effect::Unknown));
-        };
-        Ok(revision)
+        kv.call(calls::change_access(change)).await
     }
 
     fn warn_of_conflicts(&self, existing: &AccessBackup) {
