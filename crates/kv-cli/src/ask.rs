@@ -2,6 +2,7 @@
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
+use crate::args::Global;
 use crate::failure::Failure;
 use crate::output::{narrate, sanitize};
 
@@ -33,4 +34,13 @@ pub(crate) async fn confirm(question: &str, otherwise: &str) -> Result<(), Failu
     }
     narrate(otherwise);
     Err(Failure::No)
+}
+
+/// Asks whether to do `what`, unless `--yes` was given.
+pub(crate) async fn confirm_change(global: &Global, what: &str) -> Result<(), Failure> {
+    if global.yes {
+        return Ok(());
+    }
+    ensure_interactive(what)?;
+    confirm(&format!("{what}?"), "nothing was changed").await
 }

@@ -64,12 +64,13 @@ pub use repair::{
 };
 pub use snapshot::{SnapshotJob, SnapshotNews, SnapshotReceiver, SnapshotSource};
 pub use startup::{
+    error::OpenError,
     etcd_directory::{
         IMPORTED_FILE, IMPORTING_FILE, refuse_etcd_directory, refuse_unfinished_import,
     },
     former::FormerLog,
     in_place::{finish_recovery_in_place, recover_in_place},
-    open::{OpenError, OpenOptions, Parts, StartReport, open, open_repairable, open_with},
+    open::{OpenOptions, Parts, StartReport, open, open_repairable, open_with},
     rebuild::condemn_store,
     recover::{RecoverError, Recovery, describe_recovery, recover, recover_at},
     retire::{FinalState, Retiring},

@@ -17,6 +17,7 @@ pub struct Progress {
     /// What the node is waiting for before it can open its directory.
     awaited: Mutex<Option<String>>,
     is_cancelled: AtomicBool,
+    is_standing_by: AtomicBool,
 }
 
 impl Progress {
@@ -24,6 +25,18 @@ impl Progress {
     pub fn set_awaited(&self, awaited: Option<&str>) -> bool {
         let before = std::mem::replace(&mut *self.awaited.lock(), awaited.map(str::to_owned));
         before.as_deref() != awaited
+    }
+
+    /// Records that the node will not start, and only waits to be stopped.
+    pub fn stand_by(&self, reason: &str) {
+        self.set_awaited(Some(reason));
+        self.is_standing_by.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether [`Progress::stand_by`] was called.
+    #[must_use]
+    pub fn is_standing_by(&self) -> bool {
+        self.is_standing_by.load(Ordering::Relaxed)
     }
 
     /// Asks a node that is waiting for its peers to give up.

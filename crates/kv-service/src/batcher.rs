@@ -9,12 +9,12 @@ use kv_node::base::presence::Presence;
 use kv_types::{
     Consistency, Fault, OrderedOperation, Request, Threshold, WriteOperation, WriteRequest,
 };
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{
     Op, Service,
     admit::Pending,
+    batch_queue::Queue,
     call::{Call, HEALTH_KEY},
     leases::Renewals,
     responses::Settled,
@@ -22,35 +22,6 @@ use super::{
 
 /// A transaction with more operations is dispatched alone.
 const OPERATIONS_MAX: Threshold = Threshold::new("batched operations", 16);
-
-/// The items that have arrived since the last batch, with the channels for their results.
-#[derive(Debug)]
-pub(super) struct Queue<T, R>(Mutex<Vec<(T, oneshot::Sender<R>)>>);
-
-impl<T, R> Default for Queue<T, R> {
-    fn default() -> Self {
-        Self(Mutex::default())
-    }
-}
-
-impl<T, R> Queue<T, R> {
-    /// Adds an item. The first one of a batch calls `schedule`, which must lead to a [`take`](Self::take).
-    pub(super) fn push(&self, item: T, schedule: impl FnOnce()) -> oneshot::Receiver<R> {
-        let (sender, result) = oneshot::channel();
-        let mut items = self.0.lock();
-        items.push((item, sender));
-        let is_first = items.len() == 1;
-        drop(items);
-        if is_first {
-            schedule();
-        }
-        result
-    }
-
-    pub(super) fn take(&self) -> Vec<(T, oneshot::Sender<R>)> {
-        std::mem::take(&mut *self.0.lock())
-    }
-}
 
 /// A batch is answered as a whole, so reads must not share one with writes.
 #[derive(Clone, Copy, Debug)]

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    Charge, Op, Operation, RequestContext, Service, batcher::Queue, renewal_check::Renewer,
+    Charge, Op, Operation, RequestContext, Service, batch_queue::Queue, renewal_check::Renewer,
 };
 use kv_node::{auth::AuthContext, base::read_request::Listing};
 

@@ -15,6 +15,7 @@ mod admit;
 mod alarms;
 mod amend;
 mod authenticate;
+mod batch_queue;
 mod batcher;
 mod call;
 mod context;
@@ -67,7 +68,7 @@ use kv_node::{
 
 pub use kv_replica::{main_address, peer_addresses, url_address};
 pub use kv_telemetry::{
-    jobs::Job as BackgroundJob,
+    jobs::BackgroundJob,
     metrics::{
         EtcdMetrics, Held as GaugeGuard, Operation,
         families::Format,

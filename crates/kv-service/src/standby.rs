@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_telemetry::jobs::Job;
+use kv_telemetry::jobs::BackgroundJob;
 use kv_types::{
     AccessChange, AdminRequest, CompareKeys, Fault, Request, STANDBY_MARKER, WriteOperation,
     WriteRequest,
@@ -93,7 +93,7 @@ pub(crate) async fn clean_up_after_cut_over(service: Arc<Service>) {
             let write = WriteRequest { tag: None, operation: WriteOperation::Access(change) };
             let removed =
                 service.call(&ctx, Op::new(Request::Write(write), PROPOSAL_TIMEOUT)).await;
-            service.local.jobs.record(Job::CleanUp, &removed);
+            service.local.jobs.record(BackgroundJob::CleanUp, &removed);
             if removed.is_ok() {
                 continue;
             }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use kv_state::command;
-use kv_telemetry::jobs::Job as BackgroundJob;
+use kv_telemetry::jobs::BackgroundJob;
 use kv_types::{AccessChange, Redacted, Request, WriteOperation, WriteRequest};
 use tokio::time::Instant;
 

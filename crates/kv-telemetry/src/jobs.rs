@@ -14,7 +14,7 @@ const LASTING: Duration = Duration::from_secs(60);
 /// The background jobs whose errors do not stop the node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[expect(missing_docs, reason = "`activity` describes them")]
-pub enum Job {
+pub enum BackgroundJob {
     Accept,
     Flush,
     Compaction,
@@ -37,7 +37,7 @@ pub enum Job {
     Import,
 }
 
-impl Job {
+impl BackgroundJob {
     const fn activity(self) -> &'static str {
         match self {
             Self::Accept => "accepting connections",
@@ -91,7 +91,7 @@ impl Job {
 
 /// The jobs whose latest attempts have failed.
 #[derive(Debug, Default)]
-pub struct FailingJobs(Mutex<BTreeMap<Job, Streak>>);
+pub struct FailingJobs(Mutex<BTreeMap<BackgroundJob, Streak>>);
 
 #[derive(Debug)]
 struct Streak {
@@ -101,14 +101,14 @@ struct Streak {
 }
 
 impl Streak {
-    fn is_over(&self, job: Job) -> bool {
+    fn is_over(&self, job: BackgroundJob) -> bool {
         self.latest.elapsed() > job.recovery()
     }
 }
 
 impl FailingJobs {
     /// Records a failed attempt.
-    pub fn failed(&self, job: Job, error: impl Display) {
+    pub fn failed(&self, job: BackgroundJob, error: impl Display) {
         let (latest, error) = (Instant::now(), error.to_string());
         let mut streaks = self.0.lock();
         let first = streaks.get(&job).filter(|it| !it.is_over(job)).map_or(latest, |it| it.first);
@@ -116,17 +116,17 @@ impl FailingJobs {
     }
 
     /// Records a successful attempt.
-    pub fn succeeded(&self, job: Job) {
+    pub fn succeeded(&self, job: BackgroundJob) {
         self.0.lock().remove(&job);
     }
 
     /// Records the end of a pass that continues after errors. It has succeeded if none has occurred since it `began`.
-    pub fn finished_pass(&self, job: Job, began: Instant) {
+    pub fn finished_pass(&self, job: BackgroundJob, began: Instant) {
         self.0.lock().retain(|failing, streak| *failing != job || streak.latest >= began);
     }
 
     /// Records the result of an attempt.
-    pub fn record<T>(&self, job: Job, result: &Result<T, impl Display>) {
+    pub fn record<T>(&self, job: BackgroundJob, result: &Result<T, impl Display>) {
         match result {
             Ok(_) => self.succeeded(job),
             Err(error) => self.failed(job, error),
@@ -158,7 +158,7 @@ mod tests {
     async fn fail(jobs: &FailingJobs, times: u32, pause: Duration) {
         for _ in 0..times {
             advance(pause).await;
-            jobs.failed(Job::Flush, "a.sst: read-only");
+            jobs.failed(BackgroundJob::Flush, "a.sst: read-only");
         }
     }
 
@@ -181,10 +181,10 @@ mod tests {
             let began = Instant::now();
             advance(LASTING).await;
             if fails {
-                jobs.failed(Job::Scrub, "timed out");
+                jobs.failed(BackgroundJob::Scrub, "timed out");
             }
             advance(SECOND).await;
-            jobs.finished_pass(Job::Scrub, began);
+            jobs.finished_pass(BackgroundJob::Scrub, began);
             assert_eq!(jobs.problem().is_some(), is_reported);
         }
     }
@@ -197,7 +197,7 @@ mod tests {
         for _ in 0..10 {
             fail(&jobs, 50, SECOND).await;
             assert_eq!(jobs.problem(), None);
-            jobs.succeeded(Job::Flush);
+            jobs.succeeded(BackgroundJob::Flush);
         }
     }
 }

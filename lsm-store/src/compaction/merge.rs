@@ -1,8 +1,5 @@
 //! Executes a flush or compaction: merges entries into tables and verifies that none was lost.
 
-use std::path::PathBuf;
-use std::sync::Arc;
-
 use lsm_table::error::Result;
 use lsm_table::internal_key::{Kind, SEQUENCE_BELOW_ALL};
 use lsm_table::iter::InternalIter;
@@ -10,9 +7,9 @@ use lsm_table::iter::level::Tables;
 use lsm_table::iter::merge::MergeIter;
 use lsm_table::sstable::builder::{TableBuilder, TableLayout};
 use lsm_table::sstable::{TableMeta, entry_digest};
-use lsm_table::types::FileNumber;
 use lsm_table::vfs::VfsFile;
 
+use super::output::{OutputFile, Tally};
 use crate::compaction::cut::{self, Cutter};
 use crate::compaction::gc::{GcDecision, KeyGc};
 use crate::compaction::neighbours::Neighbours;
@@ -22,21 +19,6 @@ use crate::manifest::version::covering;
 
 /// The per-entry overhead in addition to key and value.
 const ENTRY_BYTES: u64 = 8;
-
-/// A fresh file for an output table.
-#[derive(Debug)]
-pub(crate) struct OutputFile {
-    pub(crate) number: FileNumber,
-    pub(crate) uid: u128,
-    pub(crate) path: PathBuf,
-    pub(crate) file: Arc<dyn VfsFile>,
-}
-
-impl OutputFile {
-    pub(crate) fn into_builder(self, partition: u8, layout: TableLayout) -> TableBuilder {
-        TableBuilder::new(self.file, self.path, self.number, self.uid, partition, layout)
-    }
-}
 
 /// The parameters of a merge.
 #[derive(Debug)]
@@ -66,20 +48,6 @@ pub(crate) struct Older(pub(crate) Vec<Tables>);
 impl Older {
     fn may_hold(&self, key: &[u8]) -> bool {
         self.0.iter().any(|tables| covering(tables, key).is_some())
-    }
-}
-
-/// An entry count and the sum of the entries' digests.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Tally {
-    pub(crate) entries: u64,
-    pub(crate) digest: u64,
-}
-
-impl Tally {
-    pub(crate) const fn add(&mut self, entries: u64, digest: u64) {
-        self.entries += entries;
-        self.digest = self.digest.wrapping_add(digest);
     }
 }
 

@@ -22,6 +22,7 @@ mod likeness;
 pub(crate) mod manual;
 pub(crate) mod merge;
 pub(crate) mod neighbours;
+pub(crate) mod output;
 pub(crate) mod picker;
 pub(crate) mod separate;
 pub(crate) mod shape;

@@ -28,6 +28,7 @@
 
 use lsm_table::types::FileNumber;
 
+use super::shape::LEFTOVER_DIVISOR;
 use crate::compaction::claims::{Claim, Claims};
 use crate::compaction::cut::GRANDPARENTS_MAX;
 use crate::compaction::shape::{Shape, TableInfo, columns, overlapping};
@@ -48,8 +49,6 @@ const LARGE_RUNS_FREE: usize = 8;
 
 /// A table is rewritten in place when at least one in this many entries is garbage.
 const GARBAGE_DIVISOR: u64 = 4;
-/// The same threshold for bottommost tables when no other job is due. Below it, only dense tombstones count.
-pub(crate) const LEFTOVER_DIVISOR: u64 = 16;
 
 /// A merge within level 0 adds the next older run if that run is at most this many times the size of its inputs.
 const INTRA_GROWTH: u64 = 2;

@@ -12,7 +12,7 @@ use lsm_table::sstable::builder::{TableBuilder, TableLayout};
 use lsm_table::sstable::format::Codec;
 
 use crate::compaction::likeness::Likeness;
-use crate::compaction::merge::{OutputFile, Tally};
+use crate::compaction::output::{OutputFile, Tally};
 use crate::options::Separation;
 
 /// The parameters of a job's blob files.

@@ -4,8 +4,10 @@ use std::cmp::Reverse;
 
 use lsm_table::types::FileNumber;
 
-use crate::compaction::picker::LEFTOVER_DIVISOR;
 use crate::options::LEVELS;
+
+/// The same threshold for bottommost tables when no other job is due. Below it, only dense tombstones count.
+pub(crate) const LEFTOVER_DIVISOR: u64 = 16;
 
 /// The picker's view of a table.
 #[derive(Clone, PartialEq, Eq, Debug)]

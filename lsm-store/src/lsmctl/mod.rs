@@ -28,7 +28,7 @@ use lsm_table::vfs::{RealVfs, Vfs, VfsLock};
 use crate::manifest::current::{Listing, manifest_path};
 use crate::manifest::file::{self, Header};
 use crate::manifest::state::ManifestState;
-use crate::store::recovery::lock;
+use crate::store::lock::lock;
 
 /// Inspect, verify, benchmark and repair lsm-store databases
 #[derive(Debug, Parser)]

@@ -19,6 +19,7 @@
 mod background;
 mod copy;
 mod inner;
+pub(crate) mod lock;
 mod metrics;
 mod read;
 pub(crate) mod recovery;
@@ -62,7 +63,7 @@ pub use read::view::View;
 pub use repair::damage::Damage;
 pub use repair::donate::{Entry, Page, Region, VersionId};
 pub use repair::patch::Donor;
-pub use repair::salvage::Salvaged;
+pub use repair::salvaged::Salvaged;
 pub use repair::scrub::ScrubProgress;
 pub use repair::verify::VerifyReport;
 #[cfg(feature = "lsmctl")]

@@ -25,12 +25,13 @@ use lsm_table::error::{Error, IoContext, Result};
 use lsm_table::memtable::MemSet;
 use lsm_table::sstable::damage::DamageReports;
 use lsm_table::sstable::reader::ObsoleteFiles;
-use lsm_table::vfs::{FilePool, Vfs, VfsLock, create_dir_durable};
+use lsm_table::vfs::{FilePool, Vfs, create_dir_durable};
 use parking_lot::{Condvar, Mutex};
 
+use super::lock::lock;
 use crate::compaction::claims::Claims;
 use crate::manifest::catalog::Catalog;
-use crate::manifest::current::{Listing, lock_path, manifest_path, parse_table, table_dir};
+use crate::manifest::current::{Listing, manifest_path, parse_table, table_dir};
 use crate::manifest::version::Version;
 use crate::options::{Executor, Mode, Options};
 use crate::store::background::compaction_rate::CompactionRate;
@@ -203,16 +204,4 @@ fn has_marker(vfs: &dyn Vfs, dir: &Path) -> Result<bool> {
         Err(Error::Io { source, .. }) if source.kind() == ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
     }
-}
-
-pub(crate) fn lock(vfs: &dyn Vfs, dir: &Path) -> Result<Box<dyn VfsLock>> {
-    let path = lock_path(dir);
-    let content = format!("pid {}\n", std::process::id());
-    vfs.lock(&path, content.as_bytes()).map_err(|source| {
-        if source.kind() == ErrorKind::WouldBlock {
-            Error::Locked { path: path.clone() }
-        } else {
-            Error::io("lock", &path, source)
-        }
-    })
 }

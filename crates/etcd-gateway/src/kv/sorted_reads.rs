@@ -69,7 +69,7 @@ impl Caller {
             let header = counted.header.take();
             let seen = header.as_ref().map_or(0, |header| header.revision);
             let revision = if read.revision > 0 { read.revision } else { seen };
-            let serializable = read.serializable && crate::kv::txn::is_serializable(request);
+            let serializable = read.serializable && is_serializable(request);
             match self.range(RangeRequest { revision, serializable, ..read.clone() }).await {
                 Ok(found) => {
                     *counted = messages::RangeResponse { header, ..found.response };
@@ -85,4 +85,11 @@ impl Caller {
         }
         Ok(Some(Charged { response, memory }))
     }
+}
+
+/// Returns whether a transaction has only serializable reads. One with only comparisons is linearizable.
+pub(crate) fn is_serializable(request: &TxnRequest) -> bool {
+    let mut operations = request.success.iter().chain(&request.failure).peekable();
+    operations.peek().is_some()
+        && operations.all(|it| matches!(&it.request, Some(Operation::Range(it)) if it.serializable))
 }

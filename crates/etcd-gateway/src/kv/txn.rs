@@ -17,6 +17,7 @@ use kv_types::{
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::sorted_reads::is_serializable;
 use crate::{
     caller::{Caller, read_revision, signed},
     errors::{self, GrpcResult, mismatch},
@@ -113,13 +114,6 @@ impl Caller {
         let result = responses.into_iter().next().and_then(|op| op.response);
         Ok((header, result.ok_or_else(missing_response)?, memory))
     }
-}
-
-/// Returns whether a transaction has only serializable reads. One with only comparisons is linearizable.
-pub(crate) fn is_serializable(request: &TxnRequest) -> bool {
-    let mut operations = request.success.iter().chain(&request.failure).peekable();
-    operations.peek().is_some()
-        && operations.all(|it| matches!(&it.request, Some(Operation::Range(it)) if it.serializable))
 }
 
 fn missing_response() -> Status {

@@ -1,6 +1,6 @@
 //! etcd's JSON mapping, for clients without gRPC: `POST /v3/…`.
 
-use std::{io, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
@@ -19,6 +19,7 @@ use tonic::{Code, Status, body::Body};
 
 use etcd_wire::first_message;
 
+use super::reply::json_len;
 use crate::{
     caller::Caller,
     errors::{GrpcResult, rejected},
@@ -192,25 +193,6 @@ async fn encode_line<A: Messages + Serialize>(
 #[derive(Serialize)]
 struct Line<A> {
     result: A,
-}
-
-/// Measures a response without storing it. JSON takes up to ten times the size of protobuf.
-pub(super) fn json_len(response: &impl Serialize) -> usize {
-    struct Counter(usize);
-    impl io::Write for Counter {
-        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0 += bytes.len();
-            Ok(bytes.len())
-        }
-
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
-        }
-    }
-    let mut counter = Counter(0);
-    // The actual encoding reports the error.
-    drop(serde_json::to_writer(&mut counter, response));
-    counter.0
 }
 
 fn malformed(error: &serde_json::Error) -> Status {

@@ -1,12 +1,13 @@
 //! [`Reply`]: encodes the response to a unary call.
 
-use std::{iter, sync::Arc, time::Duration};
+use std::{io, iter, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use etcd_wire::{
     Prefix, append_frame,
     messages::{KeyValue, RangeResponse},
 };
+use futures::{StreamExt as _, TryStreamExt as _};
 use kv_service::{Account, Charge, MemoryBudget};
 use kv_types::{Overload, Threshold};
 use parking_lot::Mutex;
@@ -15,7 +16,7 @@ use serde::Serialize;
 
 use crate::{
     errors::{GrpcResult, internal, saturated, timed_out},
-    transport::{gzip, json::json_len},
+    transport::gzip,
 };
 
 /// The size of the chunks in which a large range is encoded.
@@ -232,6 +233,25 @@ impl Reply for RangeReply {
     fn indivisible_bytes(&self) -> usize {
         self.response.kvs.iter().map(|item| item.value.len()).max().unwrap_or_default()
     }
+}
+
+/// Measures a response without storing it. JSON takes up to ten times the size of protobuf.
+pub(super) fn json_len(response: &impl Serialize) -> usize {
+    struct Counter(usize);
+    impl io::Write for Counter {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0 += bytes.len();
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+    let mut counter = Counter(0);
+    // The actual encoding reports the error.
+    drop(serde_json::to_writer(&mut counter, response));
+    counter.0
 }
 
 #[cfg(test)]

@@ -4,24 +4,13 @@ use std::collections::BTreeMap;
 
 use kv_types::Revision;
 
+use super::checked::{Checked, checked};
 use super::destination::Destination;
 use super::index::Index;
 use super::packs::{self, Fetcher, PackId};
 use super::segment::{self, Segment};
 use super::snapshots::{self, SnapshotId};
 use crate::error::BackupError;
-
-/// The result of reading a file that may be missing or damaged. The error is a message that names the file.
-pub(super) type Checked<T> = Result<T, String>;
-
-/// Separates a missing or damaged file from a failure to access it.
-pub(super) fn checked<T>(result: Result<T, BackupError>) -> Result<Checked<T>, BackupError> {
-    match result {
-        Ok(value) => Ok(Ok(value)),
-        Err(BackupError::BadFile { message }) => Ok(Err(message)),
-        Err(failure) => Err(failure),
-    }
-}
 
 /// Like [`checked`], for a snapshot that an older one can stand in for, whatever keeps it from being read.
 pub(super) fn readable<T>(

@@ -12,7 +12,7 @@ use kv_types::{BackupMode, Revision};
 use serde::{Deserialize, Serialize};
 
 use super::ages::Ages;
-use super::catalog::checked;
+use super::checked::checked;
 use super::destination::Destination;
 use super::sealed::{Unsealed, Version, seal};
 use super::snapshots::SnapshotId;

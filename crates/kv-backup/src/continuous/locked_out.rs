@@ -6,9 +6,9 @@ use std::pin::pin;
 use futures::StreamExt as _;
 use kv_types::{AccessBackup, Permission, ROOT, RoleReport, UserBackup, revocation::Revocation};
 
-use super::catalog::{Catalog, checked};
 use super::destination::Destination;
 use super::segment::Segment;
+use super::{catalog::Catalog, checked::checked};
 use crate::error::BackupError;
 use crate::snapshot::{SavedAccess, access_changes};
 

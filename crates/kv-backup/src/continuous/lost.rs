@@ -5,7 +5,8 @@ use std::pin::pin;
 use futures::StreamExt as _;
 use kv_types::{Change, Incarnation};
 
-use super::catalog::{Catalog, checked};
+use super::catalog::Catalog;
+use super::checked::checked;
 use super::destination::Destination;
 use super::segment::{Entry, Segment};
 use crate::error::BackupError;

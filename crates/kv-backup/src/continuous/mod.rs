@@ -20,6 +20,7 @@
 mod ages;
 mod bucket;
 mod catalog;
+mod checked;
 mod clocks;
 mod destination;
 mod feed;

@@ -11,15 +11,16 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::ops::RangeInclusive;
 use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::{StreamExt as _, stream};
+use futures::{Stream, StreamExt as _, stream};
 use tokio::sync::Mutex;
 
-use super::catalog::{Checked, checked};
+use super::checked::{Checked, checked};
 use super::destination::{Destination, FILE_BYTES_MAX};
 use super::sealed::Unsealed;
-use super::segment::{self, Header};
+use super::segment::{self, Header, Segment};
 use crate::Warning;
 use crate::error::BackupError;
 
@@ -32,6 +33,9 @@ const PACK_BYTES: u64 = 64 << 20;
 const PACKS_PER_MERGE: usize = 64;
 /// Few, since new segments share the link.
 const READS_IN_FLIGHT: usize = 4;
+
+/// The number of segments to download concurrently.
+pub(super) const READ_AHEAD: usize = 16;
 /// The magic number of a skippable frame, and the length of its content.
 const LENGTH_FRAME: [u8; 8] = [0x51, 0x2a, 0x4d, 0x18, 8, 0, 0, 0];
 
@@ -228,6 +232,24 @@ async fn write(to: &Destination, id: PackId) -> Result<(), BackupError> {
         return Err(to.bad(&id.path(), "was not stored as it was written"));
     }
     to.delete(segment::FOLDER, (id.first..=id.last).map(segment::path)).await
+}
+
+impl Segment {
+    /// Reads segments in the order of `numbers`. Each fails with [`BackupError::BadFile`] if it is missing or damaged.
+    pub(super) fn read_each<'a, N: Iterator<Item = u64>>(
+        from: &'a Destination,
+        packs: &[(PackId, u64)],
+        numbers: N,
+    ) -> impl Stream<Item = (u64, Result<Self, BackupError>)> + use<'a, N> {
+        let fetcher = Arc::new(Fetcher::new(from, packs));
+        let fetch = move |number| {
+            let fetcher = Arc::clone(&fetcher);
+            async move { (number, fetcher.get(number).await) }
+        };
+        stream::iter(numbers).map(fetch).buffered(READ_AHEAD).map(|(number, file)| {
+            (number, file.and_then(|(name, file)| Self::open(name, number, &file, from.keys())))
+        })
+    }
 }
 
 #[cfg(test)]

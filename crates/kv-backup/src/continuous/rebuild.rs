@@ -7,7 +7,6 @@ use std::pin::pin;
 use futures::StreamExt as _;
 use kv_types::units::show_utc;
 
-use super::catalog::{Catalog, checked, readable};
 use super::destination::Destination;
 use super::locked_out::{Users, keep_locked_out};
 use super::overlay::Overlay;
@@ -15,6 +14,10 @@ use super::replay::{Replay, Target};
 use super::segment::Segment;
 use super::snapshots::SnapshotId;
 use super::system_time;
+use super::{
+    catalog::{Catalog, readable},
+    checked::checked,
+};
 use crate::Warning;
 use crate::error::BackupError;
 use crate::{

@@ -9,7 +9,8 @@ use futures::StreamExt as _;
 use kv_client::Revision;
 use kv_client::tools::Point;
 
-use super::catalog::{Catalog, checked};
+use super::catalog::Catalog;
+use super::checked::checked;
 use super::clocks::SKEW_MAX_MS;
 use super::destination::Destination;
 use super::segment::{Entry, Header, Link, Segment};

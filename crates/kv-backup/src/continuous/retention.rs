@@ -8,7 +8,8 @@ use std::time::{Duration, SystemTime};
 use kv_types::unix_ms;
 
 use super::ages::Ages;
-use super::catalog::{Catalog, checked};
+use super::catalog::Catalog;
+use super::checked::checked;
 use super::destination::Destination;
 use super::index::Index;
 use super::sealed::Version;

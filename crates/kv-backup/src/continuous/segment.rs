@@ -10,25 +10,21 @@
 //! The first line is the [`Header`]. If users or roles have changed, the second has them in `auth`, as a snapshot does.
 
 use std::io::{BufWriter, IntoInnerError, Write as _};
-use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt as _, stream};
+use futures::StreamExt as _;
 use kv_formats::jsonl::{Fields, Object, item};
 use kv_types::{IncarnationId, KeyValue, LeaseId, Revision};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::destination::{Destination, FILE_BYTES_MAX};
-use super::packs::{Fetcher, PackId};
 use super::sealed::{Unsealed, Version, compress, encoding_failed, encrypt, seal};
 use crate::error::BackupError;
 use crate::keys::Keys;
 use crate::snapshot::{COMPRESSION, SavedAccess};
 
 pub(super) const FOLDER: &str = "changes";
-/// The number of segments to download concurrently.
-const READ_AHEAD: usize = 16;
 
 pub(super) fn path(number: u64) -> String {
     format!("{FOLDER}/{number:012}.zst")
@@ -273,22 +269,6 @@ pub(super) struct Link {
 }
 
 impl Segment {
-    /// Reads segments in the order of `numbers`. Each fails with [`BackupError::BadFile`] if it is missing or damaged.
-    pub(super) fn read_each<'a, N: Iterator<Item = u64>>(
-        from: &'a Destination,
-        packs: &[(PackId, u64)],
-        numbers: N,
-    ) -> impl Stream<Item = (u64, Result<Self, BackupError>)> + use<'a, N> {
-        let fetcher = Arc::new(Fetcher::new(from, packs));
-        let fetch = move |number| {
-            let fetcher = Arc::clone(&fetcher);
-            async move { (number, fetcher.get(number).await) }
-        };
-        stream::iter(numbers).map(fetch).buffered(READ_AHEAD).map(|(number, file)| {
-            (number, file.and_then(|(name, file)| Self::open(name, number, &file, from.keys())))
-        })
-    }
-
     pub(super) fn open(
         name: String,
         number: u64,

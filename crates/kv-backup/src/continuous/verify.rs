@@ -8,7 +8,8 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use kv_types::{BackupMode, IncarnationId, Revision};
 
-use super::catalog::{Catalog, Checked, checked, list_segments};
+use super::catalog::{Catalog, list_segments};
+use super::checked::{Checked, checked};
 use super::clocks::SKEW_MAX_MS;
 use super::destination::Destination;
 use super::index::Index;

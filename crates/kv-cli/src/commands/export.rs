@@ -9,8 +9,7 @@ use kv_formats::jsonl::exported;
 use kv_types::{KeyValue, units::counted};
 
 use super::apply::Size;
-use super::import::is_skipped;
-use super::{client, consistency, prefix_range, revision_at};
+use super::{client, consistency, prefix_range, revision_at, steps::is_skipped};
 use crate::args::{Export, ExportFormat, Format, Global, Reading, check_separator};
 use crate::failure::Failure;
 use crate::formats::{self, Stop, to_yaml::Tree};

@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use futures::TryStreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _};
 use kv_client::{Client, Error, prefix};
 use kv_types::{KeyRange, KeyValue, LeaseId};
 use parking_lot::Mutex;
 use serde::de::IgnoredAny;
 use tokio::runtime::Handle;
 
-use super::import::full_key;
 use crate::args::{KeyForm, Layout, Lists, StoredLists};
 use crate::failure::Failure;
 
@@ -193,6 +192,12 @@ fn indexes(key: &[u8]) -> impl Iterator<Item = (&[u8], u64)> {
         };
         Some((&key[..slash], index.unwrap_or(u64::MAX)))
     })
+}
+
+/// Returns the key under which an entry of a file is stored.
+pub(super) fn full_key(prefix: &str, form: Option<KeyForm>, key: &[u8]) -> Bytes {
+    let prefix = if form == Some(KeyForm::Full) { "" } else { prefix };
+    [prefix.as_bytes(), key].concat().into()
 }
 
 #[cfg(test)]

@@ -13,7 +13,6 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
-use bytes::Bytes;
 use kv_client::LockGuard;
 use kv_formats::jsonl::Object;
 use kv_runtime::ignores_hangup;
@@ -22,13 +21,15 @@ use kv_types::{
     units::{show_duration, show_utc},
 };
 use rustix::process::Signal;
-use serde_json::Value;
 use tokio::process::Command;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-use super::{client, locks};
+use super::{
+    client,
+    locks::{self, describe_client},
+};
 use crate::args::{Format, Global, Lock, Locks};
 use crate::failure::Failure;
 use crate::output::{Output, escape, narrate};
@@ -217,34 +218,6 @@ fn identify(args: &Lock) -> String {
     }
 }
 
-/// Describes a holder or waiter, given a value from [`identify`] or one that another program chose.
-pub(super) fn describe_client(value: &Bytes) -> String {
-    match client_and_time(value) {
-        (client, Some(since)) => format!("{client}, requested at {since}"),
-        (client, None) => client,
-    }
-}
-
-/// Returns whether a lock value is from [`identify`].
-pub(super) fn is_own(value: &Bytes) -> bool {
-    client_and_time(value).1.is_some()
-}
-
-/// Parses a lock value into a description of the client and, if present, the time of its request.
-pub(super) fn client_and_time(value: &Bytes) -> (String, Option<String>) {
-    let json = serde_json::from_slice::<Value>(value).unwrap_or_default();
-    let text = |name: &str| json.get(name).and_then(Value::as_str).map(|it| escape(it.as_bytes()));
-    let process = json.get("process").and_then(Value::as_u64);
-    match (text("host"), process, text("since")) {
-        (Some(host), Some(process), since @ Some(_)) => {
-            let command = text("command").map_or_else(String::new, |it| format!(" ({it})"));
-            (format!("process {process}{command} on {host}"), since)
-        }
-        _ if value.is_empty() => ("an unnamed client".to_owned(), None),
-        _ => (escape(value), None),
-    }
-}
-
 /// The signals that request termination.
 struct StopSignals {
     interrupt: unix::Signal,
@@ -285,6 +258,8 @@ impl StopSignals {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     #[test]

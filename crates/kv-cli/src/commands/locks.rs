@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kv_client::{
     Client, ErrorKind,
     tools::{Kind, queues},
@@ -13,9 +14,9 @@ use kv_types::{
     KeyValue, LeaseId,
     units::{Warning, show_duration},
 };
+use serde_json::Value;
 
 use super::client;
-use super::lock::{client_and_time, describe_client, is_own};
 use crate::args::{Format, Global, Locks};
 use crate::ask;
 use crate::failure::Failure;
@@ -157,4 +158,32 @@ async fn break_lock(
         Format::Table => format!("lock {shown} was broken at revision {revision}"),
     })?;
     output.flush()
+}
+
+/// Parses a lock value into a description of the client and, if present, the time of its request.
+pub(super) fn client_and_time(value: &Bytes) -> (String, Option<String>) {
+    let json = serde_json::from_slice::<Value>(value).unwrap_or_default();
+    let text = |name: &str| json.get(name).and_then(Value::as_str).map(|it| escape(it.as_bytes()));
+    let process = json.get("process").and_then(Value::as_u64);
+    match (text("host"), process, text("since")) {
+        (Some(host), Some(process), since @ Some(_)) => {
+            let command = text("command").map_or_else(String::new, |it| format!(" ({it})"));
+            (format!("process {process}{command} on {host}"), since)
+        }
+        _ if value.is_empty() => ("an unnamed client".to_owned(), None),
+        _ => (escape(value), None),
+    }
+}
+
+/// Describes a holder or waiter, given a value from [`identify`] or one that another program chose.
+pub(super) fn describe_client(value: &Bytes) -> String {
+    match client_and_time(value) {
+        (client, Some(since)) => format!("{client}, requested at {since}"),
+        (client, None) => client,
+    }
+}
+
+/// Returns whether a lock value is from [`identify`].
+pub(super) fn is_own(value: &Bytes) -> bool {
+    client_and_time(value).1.is_some()
 }

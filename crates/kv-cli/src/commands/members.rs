@@ -13,9 +13,11 @@ use kv_types::{
     units::host_of,
 };
 
-use super::{client, protection::has_open_peer_port, reported, shrink::shrink, takeover};
+use super::{
+    client, overview::join_ids, protection::has_open_peer_port, reported, shrink::shrink, takeover,
+};
 use crate::args::{Addresses, Format, Global, Member, Members};
-use crate::ask;
+use crate::ask::confirm_change;
 use crate::failure::Failure;
 use crate::output::{Output, escape, narrate};
 use crate::progress::{Progress, waiting};
@@ -122,8 +124,11 @@ async fn confirm_voters(
         ));
     }
     if needs_confirmation {
-        confirm(global, &format!("replace the voters {} with {}", join_ids(&old), join_ids(&new)))
-            .await?;
+        confirm_change(
+            global,
+            &format!("replace the voters {} with {}", join_ids(&old), join_ids(&new)),
+        )
+        .await?;
     }
     Ok(new)
 }
@@ -316,17 +321,4 @@ pub(crate) async fn transfer_leader(global: &Global, to: Option<u64>) -> Result<
         Format::Plain | Format::Raw | Format::Table => output.line(&leader.to_string())?,
     }
     output.flush()
-}
-
-/// Asks whether to do `what`, unless `--yes` was given.
-pub(super) async fn confirm(global: &Global, what: &str) -> Result<(), Failure> {
-    if global.yes {
-        return Ok(());
-    }
-    ask::ensure_interactive(what)?;
-    ask::confirm(&format!("{what}?"), "nothing was changed").await
-}
-
-pub(super) fn join_ids(ids: &[u64]) -> String {
-    Vec::from_iter(ids.iter().map(u64::to_string)).join(", ")
 }

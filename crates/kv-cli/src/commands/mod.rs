@@ -5,6 +5,7 @@ mod apply;
 mod backup;
 mod bench;
 mod bundle;
+mod catch_up;
 mod clients;
 mod compact;
 mod defrag;

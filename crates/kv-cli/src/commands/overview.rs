@@ -5,14 +5,12 @@ use std::time::Duration;
 
 use kv_client::{ClusterStatus, NodeReport, tools::Contact};
 use kv_types::{
-    NodeStatus,
-    health::{Health, STUCK, SWITCHING},
+    NodeStatus, Role, StorageState,
+    health::{Health, STUCK, SWITCHING, is_redacted},
     takeover::SUPERSEDED_ADVICE,
 };
 
-use super::members::join_ids;
 use super::standbys::Lags;
-use super::status::{connected_peers, role, storage};
 use super::upgrade::{levels, release};
 use crate::failure::Failure;
 use crate::output::{Emphasis, Output, escape};
@@ -300,6 +298,41 @@ fn print_details(output: &mut Output, status: &ClusterStatus) -> Result<(), Fail
         }
     }
     Ok(())
+}
+
+pub(super) fn join_ids(ids: &[u64]) -> String {
+    Vec::from_iter(ids.iter().map(u64::to_string)).join(", ")
+}
+
+/// Formats the number of connected peers and of all peers, or `-` if the node does not disclose them.
+pub(super) fn connected_peers(node: &NodeStatus, separator: &str) -> String {
+    if is_redacted(node) {
+        return "-".to_owned();
+    }
+    let connected = node.peers.iter().filter(|peer| peer.connected).count();
+    format!("{connected}{separator}{}", node.peers.len())
+}
+
+pub(super) fn role(role: Role) -> &'static str {
+    match role {
+        Role::Follower => "follower",
+        Role::PreCandidate => "pre_candidate",
+        Role::Candidate => "candidate",
+        Role::Leader => "leader",
+        Role::Learner => "learner",
+        Role::Quarantined => "quarantined",
+        Role::Halted => "halted",
+    }
+}
+
+pub(super) fn storage(state: StorageState) -> &'static str {
+    match state {
+        StorageState::Ok => "ok",
+        StorageState::Damaged => "damaged",
+        StorageState::Quarantined => "quarantined",
+        StorageState::Full => "full",
+        StorageState::Stalled => "stalled",
+    }
 }
 
 #[cfg(test)]

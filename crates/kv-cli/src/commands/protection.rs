@@ -4,7 +4,7 @@ use kv_backup::snapshot::{Head, SavedAccess};
 use kv_client::{Client, ClusterStatus, ErrorKind};
 use kv_types::units::Warning;
 
-use super::status::await_catch_up;
+use super::catch_up::await_catch_up;
 use crate::failure::Failure;
 use crate::output::{Print as _, narrate};
 

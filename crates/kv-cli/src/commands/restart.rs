@@ -10,8 +10,8 @@ use kv_formats::jsonl::Object;
 use kv_types::health::Restart;
 use tokio::time::sleep;
 
+use super::catch_up::{POLL, await_catch_up};
 use super::overview::{DIVERGED, is_misaddressed};
-use super::status::{POLL, await_catch_up};
 use crate::args::{Format, Member};
 use crate::failure::Failure;
 use crate::output::{Output, escape};

@@ -2,25 +2,24 @@
 //!
 //! The formats `plain` and `json` are complete, and scripts rely on them. `overview` prints the table.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use kv_client::{ClusterStatus, NodeReport, tools::Contact};
 use kv_formats::jsonl::Object;
-use kv_types::{
-    NodeStatus, Role, StorageState,
-    health::{CATCH_UP_TIME, Health, is_redacted},
-};
+use kv_types::{NodeStatus, health::Health};
 
 use super::restart::restart;
 use super::standbys::{Lags, lags};
-use super::{builder, overview, upgrade};
+use super::{
+    builder,
+    catch_up::POLL,
+    overview::{self, connected_peers, role, storage},
+    upgrade,
+};
 use crate::args::{Format, Global, Status};
 use crate::failure::Failure;
 use crate::output::{Output, escape, narrate};
 use crate::progress::Progress;
-
-/// The polling interval for `--wait`.
-pub(super) const POLL: Duration = Duration::from_millis(50);
 
 pub(crate) async fn status(global: &Global, args: Status) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
@@ -78,21 +77,6 @@ pub(super) async fn report(kv: &kv_client::Client) -> Result<ClusterStatus, Fail
         }
         Some(_) | None => Ok(status),
     }
-}
-
-/// Reports again until `is_final` accepts a report, for as long as a member may take to catch up with `status`.
-pub(super) async fn await_catch_up(
-    kv: &kv_client::Client,
-    mut status: ClusterStatus,
-    is_final: impl Fn(&ClusterStatus) -> bool,
-) -> ClusterStatus {
-    // Not earlier: unreachable addresses can delay the first report by more than the limit.
-    let started = Instant::now();
-    while !is_final(&status) && started.elapsed() < CATCH_UP_TIME {
-        tokio::time::sleep(POLL).await;
-        status = kv.cluster().report().await;
-    }
-    status
 }
 
 fn document(status: &ClusterStatus, lags: &Lags) -> Object {
@@ -206,15 +190,6 @@ fn row(status: &ClusterStatus, report: &NodeReport) -> Vec<String> {
     row
 }
 
-/// Formats the number of connected peers and of all peers, or `-` if the node does not disclose them.
-pub(super) fn connected_peers(node: &NodeStatus, separator: &str) -> String {
-    if is_redacted(node) {
-        return "-".to_owned();
-    }
-    let connected = node.peers.iter().filter(|peer| peer.connected).count();
-    format!("{connected}{separator}{}", node.peers.len())
-}
-
 fn node_cells(status: &ClusterStatus, node: &NodeStatus) -> Vec<String> {
     let role = if node.voter {
         role(node.role).to_owned()
@@ -261,27 +236,5 @@ const fn condition(health: Health) -> &'static str {
         Health::Restoring => "restoring",
         Health::Full => "full",
         Health::Ok => "ok",
-    }
-}
-
-pub(super) fn role(role: Role) -> &'static str {
-    match role {
-        Role::Follower => "follower",
-        Role::PreCandidate => "pre_candidate",
-        Role::Candidate => "candidate",
-        Role::Leader => "leader",
-        Role::Learner => "learner",
-        Role::Quarantined => "quarantined",
-        Role::Halted => "halted",
-    }
-}
-
-pub(super) fn storage(state: StorageState) -> &'static str {
-    match state {
-        StorageState::Ok => "ok",
-        StorageState::Damaged => "damaged",
-        StorageState::Quarantined => "quarantined",
-        StorageState::Full => "full",
-        StorageState::Stalled => "stalled",
     }
 }

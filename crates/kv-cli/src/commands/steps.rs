@@ -3,13 +3,17 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
+use futures::StreamExt as _;
 use kv_backup::continuous::Values;
 use kv_client::{
     Client, Error, ErrorKind,
+    tools::native_lock_of,
     transaction::{self as txn, Operation},
 };
 use kv_formats::kubernetes::{UnknownFormat, Writer, foreign_directory, is_object};
-use kv_types::{Compare, KeyRange, KeyValue, LeaseId, RESTORE_MARKER, Revision, units::counted};
+use kv_types::{
+    Compare, KeyRange, KeyValue, LeaseId, RESTORE_MARKER, Revision, lock_queue, units::counted,
+};
 
 use crate::failure::{Failure, failed};
 use crate::output::{escape, narrate};
@@ -214,4 +218,12 @@ pub(crate) fn unless_denied<T: Default>(result: Result<T, Error>) -> Result<T, F
         Err(error) if error.kind() == ErrorKind::Denied => Ok(T::default()),
         result => result.map_err(Failure::Read),
     }
+}
+
+/// Returns whether to skip a key because, without its lease, it would never expire.
+pub(super) fn is_skipped(key: &Bytes, lease: LeaseId, permanent: bool) -> bool {
+    // Without a lease, an entry in the queue of a lock would block that lock for ever.
+    lease != LeaseId::NONE && !permanent
+        || native_lock_of(key).is_some()
+        || lock_queue(key, lease).is_some()
 }

@@ -9,6 +9,7 @@ use kv_formats::jsonl::Fields;
 
 use super::input::{Input, shell_name};
 use super::json::{ENTRY_FIELDS, LOST_ACCESS};
+use super::names::{extension, named_format};
 use super::scanner::Scanner;
 use super::sink::Stop;
 use super::{comments, to_yaml};
@@ -77,26 +78,6 @@ pub(super) fn format(
 /// Returns whether a file's format can be detected, whatever it is.
 pub(crate) fn has_telling_name(path: &Path) -> bool {
     named_format(path).is_some() || extension(path).contains("json")
-}
-
-/// Returns the format that a file's name suggests. JSON is recognized by its content alone.
-pub(super) fn named_format(path: &Path) -> Option<FileFormat> {
-    match extension(path).as_str() {
-        "csv" | "tsv" | "md" => Some(FileFormat::Csv),
-        "yaml" | "yml" => Some(FileFormat::Yaml),
-        "toml" => Some(FileFormat::Toml),
-        "properties" => Some(FileFormat::Properties),
-        "env" => Some(FileFormat::Env),
-        extension if extension.contains("json") => None,
-        _ => path.file_name()?.to_string_lossy().starts_with(".env.").then_some(FileFormat::Env),
-    }
-}
-
-/// Returns what follows the last dot in a file's name, in lower case, and ignoring `.zst`.
-fn extension(path: &Path) -> String {
-    let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
-    let name = name.trim_suffix(".zst");
-    name.rsplit_once('.').map_or("", |(_, extension)| extension).to_owned()
 }
 
 fn is_snapshot(line: &[u8]) -> bool {

@@ -7,7 +7,7 @@ use clap::ValueEnum as _;
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 use kv_formats::jsonl::lines::is_standard;
 
-use super::{detect::named_format, sink::Stop};
+use super::{names::named_format, sink::Stop};
 
 /// The number of bytes that are inspected to detect the format.
 pub(super) const HEAD_BYTES: u64 = 64 << 10;

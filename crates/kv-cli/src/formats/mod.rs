@@ -20,6 +20,7 @@ mod input;
 mod json;
 mod layout;
 mod map;
+mod names;
 mod scanner;
 mod sink;
 #[cfg(test)]

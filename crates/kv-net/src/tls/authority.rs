@@ -28,7 +28,8 @@ use x509_parser::{prelude::FromDer as _, x509::SubjectPublicKeyInfo};
 
 use super::{
     Certificate, Holder, TlsError, Validity, Verifier,
-    certificate::{CERTIFICATE_DAYS, DAY, parse},
+    certificate::{CERTIFICATE_DAYS, DAY},
+    extensions::parse,
     files::{certificates, certifies, failed, private_key, unusable},
     percent_encode,
     roots::{check_time, unix_time},

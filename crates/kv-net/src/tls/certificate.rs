@@ -1,6 +1,6 @@
 //! [`Certificate`]: the names in a certificate, and [`Validity`]: its lifetime.
 
-use std::{fmt, net::IpAddr, path::Path, time::Duration};
+use std::{fmt, net::IpAddr, time::Duration};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use kv_types::{revocation::Subject, units::host_of};
@@ -14,9 +14,8 @@ use x509_parser::{
 };
 
 use super::{
-    Holder, TlsError,
-    extensions::relax,
-    files::{certificates, unusable},
+    Holder,
+    extensions::{parse, relax},
 };
 
 pub(super) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -95,14 +94,6 @@ impl Certificate {
         })
     }
 
-    /// Reads the first certificate in a PEM file.
-    ///
-    /// # Errors
-    /// Fails if the file is unreadable or holds no valid certificate.
-    pub fn read(file: &Path) -> Result<Self, TlsError> {
-        Self::new(&certificates(file)?).map_err(|error| unusable(file, &error))
-    }
-
     pub(super) fn chain(&self) -> &[CertificateDer<'static>] {
         &self.chain
     }
@@ -169,13 +160,6 @@ impl Validity {
         const MONTH: Duration = Duration::from_secs(30 * 24 * 60 * 60);
         let lifetime = self.not_after.saturating_sub(self.not_before);
         self.not_after - MONTH.as_secs().min(lifetime / 4)
-    }
-}
-
-pub(super) fn parse<'a>(der: &'a [u8]) -> Result<X509Certificate<'a>, CertificateError> {
-    match x509_parser::parse_x509_certificate(der) {
-        Ok(([], parsed)) => Ok(parsed),
-        Ok(_) | Err(_) => Err(CertificateError::BadEncoding),
     }
 }
 

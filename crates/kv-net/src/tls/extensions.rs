@@ -3,13 +3,14 @@
 //! No particular policy is required, so every policy is acceptable (RFC 5280, section 6.1). webpki cannot be told so. It
 //! therefore validates copies in which that extension is not critical, while signatures are checked against the originals.
 
-use rustls::pki_types::{
-    AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
+use rustls::{
+    CertificateError,
+    pki_types::{
+        AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
+    },
 };
 use webpki::{Error, ExtendedKeyUsageValidator, KeyPurposeId, KeyPurposeIdIter};
-use x509_parser::extensions::ParsedExtension;
-
-use super::certificate::parse;
+use x509_parser::{certificate::X509Certificate, extensions::ParsedExtension};
 
 /// The OID 2.5.29.32, followed by the boolean `critical`.
 const CRITICAL_POLICIES: &[u8] = &[6, 3, 0x55, 0x1d, 0x20, 1, 1, 0xff];
@@ -104,5 +105,12 @@ impl SignatureVerificationAlgorithm for Adapted<'_> {
 
     fn signature_alg_id(&self) -> AlgorithmIdentifier {
         self.algorithm.signature_alg_id()
+    }
+}
+
+pub(super) fn parse<'a>(der: &'a [u8]) -> Result<X509Certificate<'a>, CertificateError> {
+    match x509_parser::parse_x509_certificate(der) {
+        Ok(([], parsed)) => Ok(parsed),
+        Ok(_) | Err(_) => Err(CertificateError::BadEncoding),
     }
 }

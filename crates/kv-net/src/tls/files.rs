@@ -15,7 +15,7 @@ use rustls::{
     sign::{CertifiedKey, SigningKey, SingleCertAndKey},
 };
 
-use super::{Certificate, Holder, Validity, certificate::parse, provider};
+use super::{Certificate, Holder, Validity, extensions::parse, provider};
 
 const UNSUPPORTED_KEY: &str = "the key is malformed or of an unsupported type: reissue the certificate with an \
     ECDSA P-256, P-384 or P-521 key, an Ed25519 key, or an RSA key of 2048 to 8192 bits";
@@ -215,6 +215,16 @@ pub(super) fn parse_certificates(
 
 pub(super) fn failed(file: &Path) -> impl Fn(io::Error) -> TlsError {
     move |source| TlsError::File { file: file.to_owned(), source }
+}
+
+impl Certificate {
+    /// Reads the first certificate in a PEM file.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable or holds no valid certificate.
+    pub fn read(file: &Path) -> Result<Self, TlsError> {
+        Self::new(&certificates(file)?).map_err(|error| unusable(file, &error))
+    }
 }
 
 #[cfg(test)]

@@ -12,8 +12,9 @@ use x509_parser::{extensions::X509Extension, x509::X509Name};
 
 use super::{
     REVOKED, TlsError,
-    certificate::{authority_key_id, parse},
+    certificate::authority_key_id,
     connections::Connections,
+    extensions::parse,
     files::{failed, unusable, without_bom},
 };
 

@@ -8,8 +8,7 @@ use x509_parser::{certificate::X509Certificate, extensions::ParsedExtension};
 
 use super::{
     Certificate, TlsError, Validity,
-    certificate::parse,
-    extensions::{RelaxedChain, Usage},
+    extensions::{RelaxedChain, Usage, parse},
     files::unusable,
     provider,
 };

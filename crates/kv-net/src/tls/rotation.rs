@@ -17,7 +17,8 @@ use rustls::pki_types::CertificateDer;
 use super::{
     Authority, Certificate, TlsError,
     authority::{CA_KEY, write},
-    certificate::{authority_id, parse},
+    certificate::authority_id,
+    extensions::parse,
     files::{certificates, certifies, failed, parse_certificates, private_key, unusable},
 };
 

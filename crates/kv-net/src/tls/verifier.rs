@@ -12,8 +12,7 @@ use rustls::{
 
 use super::{
     Certificate, Holder, REVOKED, Revocations, TlsError, TrustedCas, Validity,
-    certificate::parse,
-    extensions::relax,
+    extensions::{parse, relax},
     provider,
     roots::{Roots, Side, unix_time},
     trusted::DISTRUSTED,

@@ -11,7 +11,7 @@ use std::{
 };
 
 use kv_replica::EVENTS_FILE;
-use kv_telemetry::jobs::{FailingJobs, Job};
+use kv_telemetry::jobs::{BackgroundJob, FailingJobs};
 use kv_types::{Event, unix_ms};
 use lsm_store::{small_file, vfs::Vfs};
 use parking_lot::Mutex;
@@ -156,7 +156,7 @@ impl EventLog {
                 tracing::warn!(target: LOG_TARGET, %error, "cannot save the events; trying again");
             }
         }
-        jobs.record(Job::Events, &result);
+        jobs.record(BackgroundJob::Events, &result);
         *has_failed = result.is_err();
     }
 }

@@ -2,6 +2,7 @@
 
 mod meter;
 mod rates;
+mod refusal;
 mod usage;
 
 use std::{
@@ -28,7 +29,8 @@ use tokio::{sync::watch, time::sleep};
 use self::meter::Meter;
 pub use self::{
     rates::{Delay, Rates},
-    usage::{Counted, Refusal, UserUsage},
+    refusal::Refusal,
+    usage::{Counted, UserUsage},
 };
 use crate::base::{account::Account, clock::Clock};
 

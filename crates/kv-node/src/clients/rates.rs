@@ -10,7 +10,7 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use super::{meter::Meter, usage::Refusal};
+use super::{meter::Meter, refusal::Refusal};
 use crate::base::clock::Clock;
 
 /// The least pause that a refusal suggests. The wait that other connections cause is not known.

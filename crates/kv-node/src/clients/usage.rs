@@ -1,11 +1,8 @@
 //! [`UserUsage`]: what one user consumes at this node.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 use kv_types::Resource;
@@ -57,19 +54,6 @@ impl Drop for Counted {
     fn drop(&mut self) {
         self.0.fetch_sub(self.1, Relaxed);
     }
-}
-
-/// A limit that refuses a request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Refusal {
-    /// What is limited.
-    pub resource: Resource,
-    /// The limit.
-    pub max: u64,
-    /// The usage without the request.
-    pub used: u64,
-    /// The time after which it may pass; zero if waiting does not help.
-    pub retry_after: Duration,
 }
 
 impl UserUsage {

@@ -18,10 +18,7 @@ use kv_net::Connector;
 use kv_state::Footprint;
 use kv_types::{AdminRequest, CLIENT_FRAME_BYTES, Fault, Outcome, Overload, Threshold};
 use raft_core::NodeId;
-use raft_rpc::{
-    ConnectOptions, Connection, LeaderClient, Purpose, SendBacklog, Write, call_within,
-    connect_leader,
-};
+use raft_rpc::{ConnectOptions, Connection, LeaderClient, SendBacklog, Write, call_within};
 use tarpc::client::RpcError;
 use tokio::{
     sync::mpsc,
@@ -31,10 +28,9 @@ use tokio::{
 use super::{
     forward_reads::{ReadForwarder, ReadLane},
     link_queue::{self, LinkQueue, Queued},
+    route::{Route, millis},
 };
 use crate::{cluster::ClusterHandle, handle::forwarded::Reply};
-
-pub(super) const LOG_TARGET: &str = "kv_server::server::forward";
 
 /// The number of calls that may be queued for one peer. Further ones are rejected as overloaded.
 const QUEUE_CALLS: usize = 1_024;
@@ -118,15 +114,6 @@ pub(crate) struct ForwardTask {
     reads: [ReadLane; 2],
 }
 
-/// The means to connect to a peer that leads.
-#[derive(Clone)]
-pub(super) struct Route {
-    pub(super) cluster: Arc<ClusterHandle>,
-    pub(super) peer: NodeId,
-    connector: Arc<dyn Connector>,
-    options: ConnectOptions,
-}
-
 /// A queue with its own connection to the peer.
 struct Lane {
     route: Route,
@@ -160,54 +147,6 @@ impl ForwardTask {
     pub(crate) async fn run(self) {
         let [lookups, scans] = self.reads;
         tokio::join!(self.writes.run(), self.renewals.run(), lookups.run(), scans.run());
-    }
-}
-
-impl Route {
-    /// Connects to the peer, unless another node takes the lead first.
-    pub(super) async fn connect(&self) -> Option<(Connection<LeaderClient>, SendBacklog)> {
-        // A frozen leader accepts the connection, and then lets the handshake time out.
-        kv_runtime::select! {
-            connection = self.dial() => connection,
-            () = self.replaced() => None,
-        }
-    }
-
-    async fn dial(&self) -> Option<(Connection<LeaderClient>, SendBacklog)> {
-        let ours = self.cluster.hello(Purpose::Forward);
-        let known = self.cluster.current().peer(self.peer).cloned();
-        for address in known.into_iter().flat_map(|peer| peer.candidates()) {
-            let dialled =
-                connect_leader(&*self.connector, &address, &ours, self.peer, &self.options);
-            match dialled.await {
-                Ok(connection) => return Some(connection),
-                Err(error) => {
-                    tracing::debug!(target: LOG_TARGET, peer = self.peer.get(), %error, "cannot connect to forward requests");
-                }
-            }
-        }
-        None
-    }
-
-    /// Completes when the Raft link to the peer next breaks. It detects a dead peer before any other connection does.
-    pub(super) fn link_broken(&self) -> impl Future<Output = ()> + use<> {
-        let link = self.cluster.current().peer(self.peer).map(|it| it.link.watch());
-        let breaks_at = link.as_ref().map_or(0, |link| {
-            let now = link.borrow();
-            now.changes + if now.connected { 1 } else { 2 }
-        });
-        async move {
-            if let Some(mut link) = link {
-                drop(link.wait_for(|link| link.changes >= breaks_at).await);
-            }
-        }
-    }
-
-    /// Completes when this node knows of another leader than the peer, or stops.
-    pub(super) async fn replaced(&self) {
-        let mut leadership = self.cluster.consensus.leadership.subscribe();
-        let is_other = |leader| leader != self.peer;
-        drop(leadership.wait_for(|known| known.leader.is_some_and(is_other)).await);
     }
 }
 
@@ -292,11 +231,6 @@ impl Lane {
         drop(dispatch);
         while in_flight.next().await.is_some() {}
     }
-}
-
-/// Returns a timeout for the leader.
-pub(super) fn millis(left: Duration) -> u32 {
-    u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1)
 }
 
 /// Removes the next batch: as many writes as fit in `bytes_max` but at least one, or a single administrative request.

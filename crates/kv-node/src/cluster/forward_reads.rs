@@ -20,7 +20,7 @@ use tokio::{
 
 use super::{
     ClusterHandle,
-    forward::{Route, millis},
+    route::{Route, millis},
 };
 use crate::{
     base::fair_queue::{Client, FairQueue, Shed},
@@ -232,7 +232,7 @@ impl Session<'_> {
     }
 
     fn failed(&self, error: &dyn std::error::Error) -> Fault {
-        tracing::debug!(target: super::forward::LOG_TARGET, peer = self.peer.get(), %error, "cannot forward reads");
+        tracing::debug!(target: super::route::LOG_TARGET, peer = self.peer.get(), %error, "cannot forward reads");
         unreachable(self.cluster)
     }
 }

@@ -9,6 +9,7 @@ pub(crate) mod link_owner;
 mod link_queue;
 pub(crate) mod locator;
 pub mod peers;
+mod route;
 pub mod tls;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

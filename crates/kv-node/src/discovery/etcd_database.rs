@@ -11,13 +11,11 @@ use std::{fmt, io, time::Duration};
 use kv_config::members::MembersConfig;
 use kv_replica::{Assignment, Progress};
 use kv_types::{EtcdImport, ImportStage};
-use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     initial_members,
-    message::{Reply, View},
-    rounds::{Response, already_bootstrapped},
+    message::{EtcdDatabase, Reply, Response, View, already_bootstrapped},
 };
 
 /// The time for which a majority waits for the other founders, one of which may reveal a mistake with its database.
@@ -49,19 +47,6 @@ pub trait EtcdSource: fmt::Debug + Send + Sync {
     /// # Errors
     /// The database cannot be read, or the tables cannot be written.
     fn convert(&self, assignment: &Assignment, progress: &Progress) -> io::Result<()>;
-}
-
-/// A founder's report on its etcd database.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct EtcdDatabase {
-    /// Its contents. The stage is `Agreed` while the founder converts it.
-    pub import: EtcdImport,
-    /// etcd's id of the cluster, unless the database was just restored.
-    pub cluster_id: Option<u64>,
-    /// The index of the last entry of etcd's log that the database includes.
-    pub applied: u64,
-    /// The index of the last write in etcd's log, if that is later, or else `applied`.
-    pub logged: u64,
 }
 
 /// The outcome of a round.

@@ -14,7 +14,7 @@ use serde::{
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::{EtcdOrigin, etcd_database::EtcdDatabase};
+use super::EtcdOrigin;
 
 /// The maximum size of a query in bytes.
 pub(crate) const QUERY_BYTES_MAX: u32 = 16 << 10;
@@ -184,4 +184,51 @@ pub(crate) async fn receive_bytes(io: &mut Io, bytes_max: u32) -> io::Result<Vec
     let mut body = Vec::new();
     io.take(length.into()).read_to_end(&mut body).await?;
     Ok(body)
+}
+
+/// The result of querying one node.
+#[derive(Clone, Debug)]
+pub struct Response {
+    /// The node's name in the list. A leader that is not listed has none.
+    pub name: Option<String>,
+    /// The URL that was queried.
+    pub url: String,
+    /// The reply, or the reason why there is none.
+    pub reply: Result<Reply, String>,
+}
+
+impl Response {
+    /// Returns the node's view, if it belongs to a cluster.
+    pub(super) const fn view(&self) -> Option<&View> {
+        match &self.reply {
+            Ok(Reply::Member(view)) => Some(view),
+            Ok(
+                Reply::Vacant { .. }
+                | Reply::Admitted(_)
+                | Reply::Committed(_)
+                | Reply::HasToken(_),
+            )
+            | Err(_) => None,
+        }
+    }
+}
+
+pub(super) fn already_bootstrapped(id: NodeId) -> String {
+    format!(
+        "member {id:x} has already been bootstrapped, so this node has lost its data: remove that member, add it again, and start the node with the cluster state `existing`",
+        id = id.get()
+    )
+}
+
+/// A founder's report on its etcd database.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct EtcdDatabase {
+    /// Its contents. The stage is `Agreed` while the founder converts it.
+    pub import: EtcdImport,
+    /// etcd's id of the cluster, unless the database was just restored.
+    pub cluster_id: Option<u64>,
+    /// The index of the last entry of etcd's log that the database includes.
+    pub applied: u64,
+    /// The index of the last write in etcd's log, if that is later, or else `applied`.
+    pub logged: u64,
 }

@@ -47,9 +47,9 @@ use self::message::QUERY_BYTES_MAX;
 // The decisions have no I/O, and the simulation runs them too.
 pub use self::{
     admission::changes_for,
-    etcd_database::{EtcdDatabase, EtcdSource},
-    message::{Application, Query, Reply, View},
-    rounds::{Discovery, Response, Step},
+    etcd_database::EtcdSource,
+    message::{Application, EtcdDatabase, Query, Reply, Response, View},
+    rounds::{Discovery, Step},
 };
 use kv_config::members::{AfterRemoval, ClusterState, MembersConfig};
 

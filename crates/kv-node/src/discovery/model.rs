@@ -9,8 +9,8 @@ use raft_core::{Membership, NodeChange, NodeId};
 
 use super::{
     admission::changes_for,
-    message::{Application, Query, Reply, View},
-    rounds::{Discovery, Response, Step},
+    message::{Application, Query, Reply, Response, View},
+    rounds::{Discovery, Step},
 };
 
 const NODES: usize = 5;

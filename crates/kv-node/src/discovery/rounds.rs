@@ -23,9 +23,11 @@ use raft_core::{Attributes, NodeId};
 
 use super::{
     admission::predecessors,
-    etcd_database::{EtcdDatabase, MISSING},
+    etcd_database::MISSING,
     initial_members,
-    message::{Application, Query, Reply, View, token_digest},
+    message::{
+        Application, EtcdDatabase, Query, Reply, Response, View, already_bootstrapped, token_digest,
+    },
     succession::Succession,
 };
 
@@ -35,33 +37,6 @@ const LISTEN_MIN: Duration = Duration::from_millis(1_500);
 const LISTEN_ALONE: Duration = Duration::from_millis(600);
 /// The time for which a connection from a member prevents bootstrapping.
 const CONTACT_TTL: Duration = Duration::from_secs(10);
-
-/// The result of querying one node.
-#[derive(Clone, Debug)]
-pub struct Response {
-    /// The node's name in the list. A leader that is not listed has none.
-    pub name: Option<String>,
-    /// The URL that was queried.
-    pub url: String,
-    /// The reply, or the reason why there is none.
-    pub reply: Result<Reply, String>,
-}
-
-impl Response {
-    /// Returns the node's view, if it belongs to a cluster.
-    pub(super) const fn view(&self) -> Option<&View> {
-        match &self.reply {
-            Ok(Reply::Member(view)) => Some(view),
-            Ok(
-                Reply::Vacant { .. }
-                | Reply::Admitted(_)
-                | Reply::Committed(_)
-                | Reply::HasToken(_),
-            )
-            | Err(_) => None,
-        }
-    }
-}
 
 /// The outcome of a round.
 #[derive(Clone, Debug)]
@@ -444,13 +419,6 @@ impl Discovery {
 fn seat_in(view: &View, node_id: NodeId) -> Assignment {
     let founders = (view.membership_at == 0).then(|| view.membership.clone());
     Assignment { cluster_id: view.cluster_id, node_id, founders }
-}
-
-pub(super) fn already_bootstrapped(id: NodeId) -> String {
-    format!(
-        "member {id:x} has already been bootstrapped, so this node has lost its data: remove that member, add it again, and start the node with the cluster state `existing`",
-        id = id.get()
-    )
 }
 
 fn occupied(url: &str, found: u128, derived: u128) -> String {

@@ -107,9 +107,9 @@ impl Dispatcher {
             let is_local = matches!(job, Job::LocalRead(..));
             match job {
                 Job::Write { command, return_previous, claim, caller } => {
-                    let waiter = batch.slot(index).of(caller);
-                    let proposal = Proposal { command, return_previous, waiter };
-                    writes.push((claim, Write { proposal, deadline, leader }));
+                    let slot = batch.slot(index).of(caller);
+                    writes
+                        .push((claim, Write { command, return_previous, slot, deadline, leader }));
                 }
                 Job::Admin(request, caller) => {
                     self.administer(batch.slot(index).of(caller), request, deadline, leader)
@@ -156,7 +156,7 @@ impl Dispatcher {
             let (ready, rejected) = self.consensus.writes.offer(writes);
             self.write(ready);
             for write in rejected {
-                write.proposal.waiter.fill(Err(Overload::WriteQueue.at(self.local.node())));
+                write.slot.fill(Err(Overload::WriteQueue.at(self.local.node())));
             }
         }
         batch
@@ -306,20 +306,22 @@ impl Dispatcher {
         let leader = leader.or_else(|| self.consensus.role().leader);
         if leader == Some(self.local.id) {
             let Some(deadline) = writes.iter().map(|it| it.deadline).max() else { return };
-            let proposals = writes.into_iter().map(|Write { proposal, .. }| {
-                let Proposal { command, return_previous, waiter } = proposal;
-                Proposal { command, return_previous, waiter: Waiter::Write(waiter) }
-            });
+            let proposals =
+                writes.into_iter().map(|Write { command, return_previous, slot, .. }| Proposal {
+                    command,
+                    return_previous,
+                    waiter: Waiter::Write(slot),
+                });
             return self.preflight.propose(proposals, deadline);
         }
-        let jobs = writes.into_iter().map(|Write { proposal, deadline, .. }| {
-            let Proposal { command, return_previous, waiter } = proposal;
-            ForwardJob {
-                slot: self.consensus.forwarded.list(&command, return_previous, waiter),
-                request: Forwarded::Write { command, return_previous },
-                deadline,
-            }
-        });
+        let jobs =
+            writes.into_iter().map(|Write { command, return_previous, slot, deadline, .. }| {
+                ForwardJob {
+                    slot: self.consensus.forwarded.list(&command, return_previous, slot),
+                    request: Forwarded::Write { command, return_previous },
+                    deadline,
+                }
+            });
         self.forward(jobs.collect(), leader);
     }
 

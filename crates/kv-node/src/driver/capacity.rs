@@ -18,7 +18,7 @@ use kv_replica::{
     is_over_quota,
 };
 use kv_state::{DATA, StateReader, jobs::ApplyJob};
-use kv_telemetry::jobs::Job;
+use kv_telemetry::jobs::BackgroundJob;
 use kv_types::Revision;
 use lsm_store::Store;
 use parking_lot::Mutex;
@@ -331,7 +331,7 @@ impl<'a> Reclaimer<'a> {
 
     fn log(&self, result: &Result<(), ReclaimError>, bytes: u64, urgency: Urgency) {
         let node = self.local.node();
-        self.local.jobs.record(Job::Reclaim, result);
+        self.local.jobs.record(BackgroundJob::Reclaim, result);
         match result {
             Ok(()) if bytes > 0 && urgency >= Urgency::Full => {
                 tracing::info!(target: LOG_TARGET, node = node.get(), bytes, "space reclaimed")

@@ -51,7 +51,8 @@ use crate::{
         ConsensusHandle,
         commit_delay::CommitDelay,
         pending::{Slot, Stage, Waiter},
-        work::{Replica, Work, misdirected},
+        replica::Replica,
+        work::{Work, misdirected},
     },
     read::gate::ReadGate,
 };

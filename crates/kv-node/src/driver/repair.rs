@@ -6,7 +6,7 @@ use crossbeam_channel::RecvTimeoutError;
 use kv_net::Connector;
 use kv_replica::{RepairPeers, RepairSource, Repairer, ReplicaInput};
 use kv_runtime::spawn_blocking;
-use kv_telemetry::jobs::Job;
+use kv_telemetry::jobs::BackgroundJob;
 use kv_types::{RepairRequest, RepairResponse};
 use raft_core::NodeId;
 use raft_rpc::{ConnectOptions, Purpose, Repairs, RepairsClient, call_within, connect_repairs};
@@ -59,8 +59,8 @@ impl RepairThread {
             let report =
                 repairer.round(&status, &mut Connections { thread: self, open: BTreeMap::new() });
             match report.error() {
-                Some(error) => self.local.jobs.failed(Job::Repair, error),
-                None => self.local.jobs.succeeded(Job::Repair),
+                Some(error) => self.local.jobs.failed(BackgroundJob::Repair, error),
+                None => self.local.jobs.succeeded(BackgroundJob::Repair),
             }
             let until = Instant::now() + report.pause().unwrap_or(IDLE);
             let is_repaired = !std::mem::replace(&mut was_intact, report.is_intact()) && was_intact;

@@ -11,7 +11,7 @@ use kv_replica::{
     kept::{self, Reason},
     roll_call::{CallOutcome, Detection, Marks, RollCall, Verdict},
 };
-use kv_telemetry::jobs::Job;
+use kv_telemetry::jobs::BackgroundJob;
 use raft_core::{Envelope, FatalError, LogPos, Micros, NodeId};
 use raft_rpc::{Hello, LinkStatus, Purpose, handshake};
 use tokio::{
@@ -63,7 +63,7 @@ impl RollCallDriver {
                 if let (Err(error), false) = (&written, is_failing) {
                     tracing::warn!(target: LOG_TARGET, %error, "cannot record the progress of the peers");
                 }
-                node.jobs.record(Job::Marks, &written);
+                node.jobs.record(BackgroundJob::Marks, &written);
                 is_failing = written.is_err();
             }
         })?;
@@ -234,7 +234,7 @@ impl Caller {
                     error = self.call_until_failure(peer, &status.address, &mut has_responded) => {
                         failures = failures.saturating_add(1);
                         if !has_responded {
-                            self.cluster.local.jobs.failed(Job::RollCall, format_args!("node {peer}: {error}"));
+                            self.cluster.local.jobs.failed(BackgroundJob::RollCall, format_args!("node {peer}: {error}"));
                         }
                         if failures == FAILURES_REPORTED && !has_responded {
                             tracing::warn!(target: LOG_TARGET, peer = peer.get(), %error,

@@ -22,8 +22,7 @@ use kv_replica::{
     snapshot::{Received, SnapshotAnswer, SnapshotQuestion, SnapshotReceiver, SnapshotSource},
 };
 use kv_state::jobs::ApplyJob;
-use kv_telemetry::jobs::Job;
-use kv_telemetry::{Telemetry, metrics::Metrics};
+use kv_telemetry::{Telemetry, jobs::BackgroundJob, metrics::Metrics};
 use kv_types::{SnapshotAsk, SnapshotPart, SnapshotRefusal};
 use parking_lot::Mutex;
 use raft_core::{FetchId, LogIndex, NodeId};
@@ -131,7 +130,7 @@ impl SnapshotThread {
         let clock = self.local.clock;
         if self.source.has_to_make(clock.now(), &request) {
             let made = self.make();
-            self.local.jobs.record(Job::Snapshot, &made);
+            self.local.jobs.record(BackgroundJob::Snapshot, &made);
             made.inspect_err(|refusal| {
                 if self.telemetry.refusals.is_new("snapshot source", &refusal.to_string()) {
                     tracing::warn!(target: LOG_TARGET, %refusal, "cannot make a snapshot");

@@ -17,7 +17,7 @@ use crate::{
     driver::capacity::Capacity,
     handle::ConsensusHandle,
 };
-use kv_telemetry::jobs::{FailingJobs, Job};
+use kv_telemetry::jobs::{BackgroundJob, FailingJobs};
 
 const LOG_TARGET: &str = "kv_server::server::storage_events";
 
@@ -55,13 +55,13 @@ impl Listener for EngineListener {
                 "a background job of the storage engine failed; retrying"
             );
             let job = match *job {
-                "flush" => Job::Flush,
-                "scrub" => Job::Scrub,
-                _compaction => Job::Compaction,
+                "flush" => BackgroundJob::Flush,
+                "scrub" => BackgroundJob::Scrub,
+                _compaction => BackgroundJob::Compaction,
             };
             self.jobs.failed(job, error);
         } else if let Event::Flushed { .. } = event {
-            self.jobs.succeeded(Job::Flush);
+            self.jobs.succeeded(BackgroundJob::Flush);
         }
     }
 }

@@ -5,6 +5,7 @@ pub mod data_age;
 pub(crate) mod forwarded;
 pub mod leader_state;
 pub mod pending;
+pub mod replica;
 mod scan_gate;
 pub mod work;
 pub mod write_queue;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kv_replica::{
-    Proposal, RepairStatus, ReplicaInput, ReplicaStatus,
+    Proposal, RepairStatus, ReplicaInput,
     roll_call::{Call, CallOutcome, CallResponse},
     takeover::{Lineage, Standing},
 };
@@ -12,8 +12,8 @@ use raft_core::{Envelope, LogIndex, LogPos, NodeId, SnapshotMeta};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
-    commit_delay::CommitDelay,
     pending::{ReadJob, Slot, Waiter},
+    replica::Replica,
 };
 
 /// Everything that can wake the consensus thread.
@@ -86,17 +86,6 @@ pub(crate) enum RollCallWork {
     Respond(Call, oneshot::Sender<CallResponse>),
     /// Handles the outcome of a call, and returns the pause before the next.
     Finish(CallOutcome, oneshot::Sender<Duration>),
-}
-
-/// The status that consensus reports.
-#[derive(Clone, Debug)]
-pub struct Replica {
-    /// The state of the replica.
-    pub status: ReplicaStatus,
-    /// The replication progress of the peers, if this node is the leader.
-    pub(crate) peers: Vec<raft_core::PeerStatus>,
-    pub(crate) leases: usize,
-    pub(crate) commits: CommitDelay,
 }
 
 /// Returns the error for a diagnostic request that has taken the ordinary route.

@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
-use kv_replica::{
-    Proposal,
-    pipeline::{Claim, FairWrites, Offered, Sent, Writer},
-};
+use bytes::Bytes;
+use kv_replica::pipeline::{Claim, FairWrites, Offered, Sent, Writer};
 use kv_state::command::{STAMP_BYTES, writer_of};
 use parking_lot::Mutex;
 use raft_core::{Body, Entry, Micros, NodeId};
@@ -17,7 +15,9 @@ use crate::base::clock::Clock;
 /// A write, and the terms on which it was dispatched.
 #[derive(Debug)]
 pub(crate) struct Write {
-    pub(crate) proposal: Proposal<Slot>,
+    pub(crate) command: Bytes,
+    pub(crate) return_previous: bool,
+    pub(crate) slot: Slot,
     pub(crate) deadline: Instant,
     /// Overrides the leader that this node knows.
     pub(crate) leader: Option<NodeId>,
@@ -103,7 +103,7 @@ impl WriteQueue {
     }
 
     fn with_turn(self: &Arc<Self>, (sent, mut write): (Sent, Write)) -> Write {
-        write.proposal.waiter.turn = Some(Turn { queue: Arc::clone(self), sent });
+        write.slot.turn = Some(Turn { queue: Arc::clone(self), sent });
         write
     }
 

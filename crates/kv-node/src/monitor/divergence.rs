@@ -68,7 +68,7 @@ impl StateChecker {
                 }
                 Ok(Err(error)) => {
                     tracing::warn!(target: LOG_TARGET, %error, "cannot read rows to compare them");
-                    self.local.jobs.failed(jobs::Job::Comparison, error);
+                    self.local.jobs.failed(jobs::BackgroundJob::Comparison, error);
                 }
                 Err(_stopping) => return,
             }

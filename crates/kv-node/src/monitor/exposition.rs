@@ -15,7 +15,7 @@ use lsm_store::{Work, events::StallCause};
 use raft_core::{NodeId, RoleKind};
 
 use crate::{
-    handle::work::Replica,
+    handle::replica::Replica,
     monitor::{Monitor, description::is_restoring, etcd_metrics, latency_metrics, limits},
     platform::Process,
 };

@@ -3,46 +3,18 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use kv_runtime::spawn_blocking;
-use kv_telemetry::jobs::Job;
+use kv_telemetry::jobs::BackgroundJob;
 use kv_telemetry::metrics::families::{Each, Families, label};
 use kv_types::{Fault, Limit, LimitUse, NodeReply, Resource, Subject, Survey};
 use tokio::time::{Instant, sleep};
 
+use super::user_usage::of_users;
 use crate::monitor::{Monitor, survey::survey};
 
 const LOG_TARGET: &str = "kv_server::server::limits";
 
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-
-/// A user's usage of a limited resource.
-pub(super) struct UserUse {
-    pub(super) user: String,
-    pub(super) resource: Resource,
-    pub(super) used: u64,
-    max: u64,
-}
-
-/// Returns the usage of the users who have limits, and either a lease or a history of requests at this node.
-pub(super) fn of_users(monitor: &Monitor) -> Vec<UserUse> {
-    let live = &monitor.auth.live;
-    let (access, limits, mut all) = (live.now(), live.limits(), Vec::new());
-    let mut add = |user, resource, used| {
-        let Some(user) = access.limited_name(user) else { return };
-        all.extend(limits.max(user, resource).map(|max| UserUse {
-            user: user.to_owned(),
-            resource,
-            used,
-            max,
-        }));
-    };
-    for (user, usage) in monitor.clients.users() {
-        let resources = Resource::ALL.into_iter().filter(|it| it.is_per_node());
-        resources.for_each(|resource| add(user, resource, usage.used(resource)));
-    }
-    live.lease_counts().into_iter().for_each(|(user, count)| add(user, Resource::Leases, count));
-    all
-}
 
 /// Returns the limits in the local state, with the usage of each counted prefix.
 ///
@@ -157,7 +129,7 @@ async fn count_once(monitor: &Arc<Monitor>) -> bool {
         Ok(Ok(None)) | Err(_) => return false,
         Ok(Err(error)) => {
             tracing::debug!(target: LOG_TARGET, %error, "cannot count the keys under a limit; trying again");
-            monitor.local.jobs.failed(Job::Counting, error);
+            monitor.local.jobs.failed(BackgroundJob::Counting, error);
             return false;
         }
     };

@@ -28,6 +28,7 @@ pub(crate) mod status;
 pub mod summary;
 pub mod survey;
 mod timeline;
+mod user_usage;
 
 use std::sync::{Arc, atomic::AtomicBool};
 
@@ -47,7 +48,7 @@ use crate::{
     },
     dispatch::dispatcher::Dispatcher,
     driver::capacity::Capacity,
-    handle::{ConsensusHandle, work::Replica},
+    handle::{ConsensusHandle, replica::Replica},
     parts::NodeParts,
     read::{gate::ReadGate, watchers::Watchers},
 };

@@ -13,7 +13,7 @@ use std::{
 
 use futures::future::join_all;
 use kv_runtime::spawn_blocking;
-use kv_telemetry::{alarms::Kind, jobs::Job};
+use kv_telemetry::{alarms::Kind, jobs::BackgroundJob};
 use kv_types::{Inspection, NodeStatus, SelfReport, Threshold};
 use lsm_store::small_file;
 use raft_core::{NodeId, Term};
@@ -168,7 +168,7 @@ impl Preference<'_> {
             small_file::write(&*local.vfs, &file, NAME, VERSION, &fields).map_err(io::Error::other)
         };
         let written = spawn_blocking(write).await.map_err(io::Error::other).flatten();
-        self.monitor.local.jobs.record(Job::Priority, &written);
+        self.monitor.local.jobs.record(BackgroundJob::Priority, &written);
         if written.is_ok() {
             self.attempts = attempts;
         }

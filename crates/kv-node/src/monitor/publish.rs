@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use kv_config::members::MembersConfig;
-use kv_telemetry::jobs::Job as BackgroundJob;
+use kv_telemetry::jobs::BackgroundJob;
 use kv_types::{AdminRequest, Fault, Growing, MemberChange, MemberUpdate, units::Address};
 use raft_core::{Membership, NodeId};
 use tokio::time::{Instant, sleep, timeout};

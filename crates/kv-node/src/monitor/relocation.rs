@@ -12,7 +12,7 @@ use std::{
 
 use futures::future::join_all;
 use kv_replica::{peer_addresses, url_address};
-use kv_telemetry::jobs::Job as BackgroundJob;
+use kv_telemetry::jobs::BackgroundJob;
 use kv_types::{AdminRequest, Fault, Growing, MemberChange, MemberUpdate};
 use raft_core::{Membership, NodeId};
 use tokio::time::{Instant, sleep};

@@ -15,7 +15,7 @@ use kv_telemetry::{
     advice::{AdviceInput, Elections, FileSystem, advice},
     alarms::{Change, Sample, Utilization},
     holds::Holds,
-    jobs::Job,
+    jobs::BackgroundJob,
     latency::{Latency, LatencyTracker, Second},
     metrics::{Counts, Histogram},
     rates::{LastHour, Rates},
@@ -25,7 +25,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{Instant, MissedTickBehavior, sleep_until, timeout};
 
 use crate::{
-    handle::work::Replica,
+    handle::replica::Replica,
     monitor::{Monitor, incidents::Incidents, remedies::Remedies, timeline::Timeline},
     platform::{Process, file_system_magic},
 };
@@ -198,15 +198,15 @@ impl Sampler {
         if last.scrubbed.is_none_or(|(passes, _)| passes != engine.scrub_passes)
             && let Some((_, began)) = last.scrubbed.replace((engine.scrub_passes, Instant::now()))
         {
-            local.jobs.finished_pass(Job::Scrub, began);
+            local.jobs.finished_pass(BackgroundJob::Scrub, began);
         }
         let losses = [telemetry.audit.dropped.get(), engine.files_left];
         let [records, files] = std::mem::replace(&mut last.losses, losses);
         if losses[0] > records {
-            local.jobs.failed(Job::Audit, format_args!("{} records are lost", losses[0]));
+            local.jobs.failed(BackgroundJob::Audit, format_args!("{} records are lost", losses[0]));
         }
         if losses[1] > files {
-            local.jobs.failed(Job::Deletion, format_args!("{} files remain", losses[1]));
+            local.jobs.failed(BackgroundJob::Deletion, format_args!("{} files remain", losses[1]));
         }
     }
 

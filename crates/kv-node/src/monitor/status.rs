@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use crate::{
     base::inbox::{Class, Load},
-    handle::work::{Replica, Work},
+    handle::{replica::Replica, work::Work},
     monitor::Monitor,
 };
 

@@ -6,7 +6,8 @@ use futures::future::join_all;
 use kv_types::{Growing, NodeQuery, NodeReply, Survey};
 use raft_core::NodeId;
 
-use crate::monitor::{Monitor, diagnostics, limits};
+use super::user_usage;
+use crate::monitor::{Monitor, diagnostics};
 
 /// The connections of one node that are listed. Those of seven nodes then fit in a frame.
 const CLIENTS_MAX: usize = 5_000;
@@ -56,7 +57,7 @@ pub(crate) async fn respond(monitor: &Arc<Monitor>, query: NodeQuery) -> NodeRep
             NodeReply::Events(monitor.local.events.list().into_iter().map(Growing).collect())
         }
         NodeQuery::Report(Survey::Users) => {
-            let users = limits::of_users(monitor).into_iter();
+            let users = user_usage::of_users(monitor).into_iter();
             NodeReply::Users(users.map(|it| (it.user, it.resource, it.used)).collect())
         }
         NodeQuery::Report(Survey::Diagnostics) => {

@@ -8,7 +8,7 @@ use std::{
 use kv_state::identity::IDENTITY_FILE;
 use lsm_store::vfs::Vfs;
 
-use crate::startup::open::OpenError;
+use crate::startup::error::OpenError;
 
 /// The file that `kv-server etcd` writes before it imports etcd's `member/`.
 pub const IMPORTING_FILE: &str = "IMPORTING";

@@ -15,14 +15,14 @@ use lsm_store::{
     vfs::{Vfs, create_dir_durable},
 };
 
+use super::claim::RECOVERED_DIR;
 use crate::directories::remove_tree;
 use crate::startup::{
-    open::{LOCK_FILE, lock_directory},
+    claim::{LOCK_FILE, lock_directory},
     recover::{RecoverError, Recovery, recover_at},
     unassigned::remove_node_files,
 };
 
-pub(crate) const RECOVERED_DIR: &str = "in-place";
 const CLEARED_FILE: &str = "CLEARED";
 
 fn failed(dir: &Path) -> impl Fn(io::Error) -> RecoverError {

@@ -23,14 +23,10 @@
 //!
 //! Startup is idempotent: it writes only missing data, so a crash at any point leads to the same state.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{path::Path, sync::Arc};
 
 use kv_state::{
-    Applier, ApplyError, StateReader, StoreHome,
+    Applier, StateReader, StoreHome,
     audit::AuditScope,
     identity::{DirectoryState, Identity, IdentityError, IdentityFile, boot_seed},
 };
@@ -38,21 +34,24 @@ use kv_types::Threshold;
 use lsm_store::{
     Executor, IncomingSnapshot, Options,
     events::EventSink,
-    small_file::SmallFileError,
-    vfs::{Vfs, VfsLock, create_dir_durable},
+    vfs::{Vfs, VfsLock},
 };
-use raft_core::{LogIndex, LogPos, Membership, Micros, NodeId, Raft, StartError, codec};
+use raft_core::{LogIndex, LogPos, Membership, Micros, Raft, StartError, codec};
 use raft_log::{
-    FetchError, LogReader, LogWriter,
-    parts::{LogOptions, LogState, OpenedLog, SummaryFile},
+    LogReader, LogWriter,
+    parts::{LogState, OpenedLog, SummaryFile},
 };
 
+use super::{
+    claim::{lock_directory, refuse_unclaimed_data},
+    error::OpenError,
+    options::{log_options, store_options},
+};
 use crate::{
     capacity::space::SpaceWatch,
     config::ReplicaConfig,
     consensus::{Consensus, ConsensusParts, backlog::Backlog},
     directories::{LOG_DIR, SNAPSHOT_DIR, STORE_DIR},
-    fd_budget::Shares,
     io::ReplicaInput,
     kept,
     membership::{is_only_voter, peer_pins::PeerPins},
@@ -60,13 +59,10 @@ use crate::{
     snapshot::{SnapshotReceiver, SnapshotSource},
     startup::{
         etcd_directory::refuse_etcd_directory,
-        in_place::RECOVERED_DIR,
         rebuild::{Damaged, check_diverged, failed, finish_log_swap},
         unassigned::BootstrapFile,
     },
 };
-
-pub(crate) const LOCK_FILE: &str = "LOCK";
 
 /// The limit on repairs per start. After the second repair, both the log and the engine are new.
 const REPAIRS_MAX: usize = 3;
@@ -115,79 +111,6 @@ pub struct StartReport {
     pub torn_tail: Option<String>,
     /// A description of each instance of damage and its repair.
     pub mended: Vec<String>,
-}
-
-/// An error that prevents a replica from starting.
-#[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    /// An operation on the data directory failed.
-    #[error("cannot {operation} data directory {dir}: {source}")]
-    Directory {
-        /// The operation that failed.
-        operation: &'static str,
-        /// The directory.
-        dir: PathBuf,
-        /// The underlying I/O error.
-        source: io::Error,
-    },
-    /// Another process uses the directory.
-    #[error("data directory {dir} is in use by another process: stop it first")]
-    InUse {
-        /// The directory.
-        dir: PathBuf,
-    },
-    /// The directory does not belong to this node.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// The pinned peers cannot be read.
-    #[error(transparent)]
-    Peers(#[from] SmallFileError),
-    /// The engine or the log cannot be opened. For corruption, the error names the file and offset.
-    #[error(transparent)]
-    Storage(#[from] lsm_store::Error),
-    /// The log cannot be read back.
-    #[error("the log cannot be replayed: {0}")]
-    Replay(#[from] FetchError),
-    /// The state machine cannot start from the contents of the engine and the log.
-    #[error(transparent)]
-    Apply(#[from] ApplyError),
-    /// The log begins after a snapshot that the engine does not have.
-    #[error(
-        "the log in {dir} begins after index {}, but the tables end at index {applied}, and the snapshot between them is missing or incomplete", base.index
-    )]
-    SnapshotMissing {
-        /// The data directory.
-        dir: PathBuf,
-        /// The position before the first entry of the log.
-        base: LogPos,
-        /// The last index that the engine holds.
-        applied: LogIndex,
-    },
-    /// The log, the engine and the configuration are inconsistent.
-    #[error(transparent)]
-    Consensus(#[from] StartError),
-    /// Data is damaged, and no other node has a copy.
-    #[error(
-        "{damage}; no other voter has the data, so this node does not set it aside: restore a backup, or save what is readable with `lsmctl repair {store} NEW_DIR --accept-loss`"
-    )]
-    OnlyCopy {
-        /// The error that revealed the damage.
-        damage: Box<Self>,
-        /// The engine's directory.
-        store: PathBuf,
-    },
-    /// Both the log and the ballot file are damaged.
-    #[error(
-        "{damage}; its promises to the other nodes are lost too, since BALLOT is missing or damaged, so it must not come back under its id: remove it with `kvctl members remove {node}`, then add a new one with `kvctl members add {addresses}`, which prints the command that starts it in an empty directory"
-    )]
-    BallotLost {
-        /// The error that revealed the damage.
-        damage: Box<Self>,
-        /// The id of this node.
-        node: NodeId,
-        /// The node's peer and client addresses.
-        addresses: String,
-    },
 }
 
 /// Opens the replica in `data_dir`, formatting an empty directory. An engine with a damaged table is set aside and
@@ -480,88 +403,6 @@ impl OpenContext<'_> {
             report,
         })
     }
-}
-
-/// Returns the options for the log. `first` is the initial state of a new log.
-pub(crate) fn log_options(
-    config: &ReplicaConfig,
-    identity: &Identity,
-    seed: u64,
-    first: Option<LogState>,
-    helper: bool,
-) -> LogOptions {
-    LogOptions {
-        store_id: identity.store_id(LOG_DIR),
-        segment_bytes: config.storage.log_segment_bytes,
-        epoch_seed: boot_seed(seed, config.node_id, "segment epochs"),
-        bootstrap: first,
-        helper,
-    }
-}
-
-/// Returns the options for the engine.
-pub(crate) fn store_options(config: &ReplicaConfig, identity: &Identity, seed: u64) -> Options {
-    let defaults = Options::new(identity.store_id(STORE_DIR), kv_state::partitions());
-    Options {
-        // Freeing space on a full disk rewrites one table at a time, inside the reserve.
-        table_bytes: match config.storage.space_reserve_bytes {
-            0 => defaults.table_bytes,
-            reserve => (reserve / 4).clamp(1 << 20, defaults.table_bytes),
-        },
-        uid_seed: boot_seed(seed, config.node_id, "table uids"),
-        memtable_bytes: staggered(config.storage.memtable_bytes, config.node_id),
-        cache_bytes: config.storage.block_cache_bytes,
-        space_reserve_bytes: Some(config.storage.space_reserve_bytes),
-        scrub_bytes_per_second: config.storage.scrub_bytes_per_second,
-        events: config.storage.events.clone(),
-        max_open_files: Shares::now().tables,
-        ..defaults
-    }
-}
-
-/// Returns a per-node memtable size, up to a quarter smaller than configured. All nodes apply the same writes, so with
-/// equal sizes they would all flush at once, and every write would wait for a busy disk.
-fn staggered(memtable_bytes: usize, node: NodeId) -> usize {
-    let sixteenths = usize::try_from(node.get() % 5).unwrap_or(0);
-    memtable_bytes - memtable_bytes / 16 * sixteenths
-}
-
-pub(crate) fn lock_directory(vfs: &dyn Vfs, dir: &Path) -> Result<Arc<dyn VfsLock>, OpenError> {
-    let failed =
-        |operation| move |source| OpenError::Directory { operation, dir: dir.to_owned(), source };
-    create_dir_durable(vfs, dir).map_err(failed("create"))?;
-    match vfs.lock(&dir.join(LOCK_FILE), b"kv-server\n") {
-        Ok(lock) => Ok(lock.into()),
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-            Err(OpenError::InUse { dir: dir.to_owned() })
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
-            let reason = "it is a file, not a directory";
-            Err(failed("use")(io::Error::new(io::ErrorKind::NotADirectory, reason)))
-        }
-        Err(error) => Err(failed("lock")(error)),
-    }
-}
-
-/// Rejects a directory with data but no `IDENTITY`. That file is written first, so it must have been lost.
-pub(crate) fn refuse_unclaimed_data(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError> {
-    let exists = |name: &str| {
-        vfs.exists(&dir.join(name)).map_err(|source| OpenError::Directory {
-            operation: "look into",
-            dir: dir.to_owned(),
-            source,
-        })
-    };
-    if exists(kv_state::identity::IDENTITY_FILE)? {
-        return Ok(());
-    }
-    let forced = "an unfinished --force-new-cluster or import, which `kv-server etcd` completes,";
-    for (name, held) in [(RECOVERED_DIR, forced), (LOG_DIR, "a log"), (STORE_DIR, "tables")] {
-        if exists(name)? {
-            return Err(IdentityError::Missing { dir: dir.to_owned(), held }.into());
-        }
-    }
-    Ok(())
 }
 
 /// Checks that the log and the engine are consistent before anything is replayed.

@@ -48,7 +48,10 @@ use crate::{
     kept::{self, Reason},
     membership::is_only_voter,
     repair::set_aside::names,
-    startup::open::{OpenError, log_options, store_options},
+    startup::{
+        error::OpenError,
+        options::{log_options, store_options},
+    },
 };
 
 /// The temporary name of a replacement log.

@@ -48,8 +48,9 @@ use crate::{
     directories::remove_tree,
     snapshot::{Received, SnapshotAnswer, SnapshotJob, SnapshotNews},
     startup::{
+        error::OpenError,
         etcd_directory::{refuse_etcd_directory, refuse_unfinished_import},
-        open::{Engine, OpenError, OpenOptions, Parts, open_as},
+        open::{Engine, OpenOptions, Parts, open_as},
     },
 };
 

@@ -13,7 +13,8 @@ use raft_core::Membership;
 use crate::{
     directories::remove_tree,
     startup::{
-        open::{Engine, lock_directory},
+        claim::lock_directory,
+        open::Engine,
         recover::{RecoverError, Recovery, copy_failed, copy_node},
         unassigned::{BOOTSTRAP_FILE, NODE_DATA},
     },

@@ -7,7 +7,9 @@ use lsm_store::{Damage, Options, Store, vfs::Vfs};
 
 use crate::directories::{STORE_DIR, remove_tree};
 use crate::startup::{
-    open::{Engine, OpenError, lock_directory},
+    claim::lock_directory,
+    error::OpenError,
+    open::Engine,
     rebuild::failed,
     recover::{RecoverError, Recovery, copy_failed, recover_with},
 };

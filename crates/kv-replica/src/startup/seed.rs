@@ -24,7 +24,7 @@ use crate::{
     directories::remove_tree,
     progress::Progress,
     startup::{
-        in_place::RECOVERED_DIR,
+        claim::RECOVERED_DIR,
         open::{Engine, OpenOptions, Parts, open_as},
         recover::{offline_config, write},
         unassigned::Assignment,

@@ -33,9 +33,10 @@ use crate::kept::{self, KEEP_FILE, Reason};
 use crate::repair::PATCH_FILE;
 use crate::roll_call::{MARKS_FILE, UNCHECKED_FILE};
 use crate::startup::{
+    claim::{lock_directory, refuse_unclaimed_data},
+    error::OpenError,
     etcd_directory::refuse_etcd_directory,
     former::FormerLog,
-    open::{OpenError, lock_directory, refuse_unclaimed_data},
     rebuild::{DIVERGED_MARKER, NEW_LOG_DIR},
 };
 

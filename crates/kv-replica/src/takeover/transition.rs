@@ -17,7 +17,10 @@ use crate::{
     directories::{LOG_DIR, remove_entries},
     roll_call::{MARKS_FILE, UNCHECKED_FILE},
     startup::{
-        open::{Engine, OpenError, OpenOptions, Parts, lock_directory, log_options, open_as},
+        claim::lock_directory,
+        error::OpenError,
+        open::{Engine, OpenOptions, Parts, open_as},
+        options::log_options,
         rebuild::failed,
         recover::incarnation_entries,
         unassigned::{EVENTS_FILE, TAKEOVER_FILE, remove_node_data},

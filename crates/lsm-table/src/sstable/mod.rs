@@ -21,6 +21,7 @@ pub mod block_iter;
 pub mod builder;
 pub mod damage;
 pub(crate) mod ends;
+pub mod extent;
 pub mod filter;
 pub mod findings;
 pub mod format;

@@ -18,12 +18,13 @@ use tokio::{
     time::sleep,
 };
 
+use super::brief::ACCEPT_BACKOFF;
 use crate::server::{
     http::{self, HttpService, Protocols, Trust, handover::HttpConnection},
     listen::{
-        accept_http::Permit,
         error::ConnectionError,
         lobby::Lobby,
+        permit::Permit,
         seeking::may_claim,
         socket::{Incoming, Remote, Socket, first_bytes},
     },
@@ -40,8 +41,6 @@ const LOG_TARGET: &str = "kv_server::server::accept";
 
 /// A client connection is evicted only after it has been idle for this long.
 const IDLE_MIN: Duration = Duration::from_secs(60);
-/// The pause after `accept` has failed, most likely for lack of file descriptors.
-pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The connections of a port that may run ahead of peers on each thread. A step of a TLS handshake takes milliseconds.
 const RUNNABLE_HANDSHAKES: usize = 4;

@@ -4,11 +4,9 @@ use std::{future::pending, ops::ControlFlow, pin::Pin, sync::Arc, time::Duration
 
 use kv_net::{Port, when_woken};
 use raft_rpc::{HandshakeError, Refusal};
-use tokio::{
-    sync::{OwnedSemaphorePermit, watch},
-    time::sleep,
-};
+use tokio::{sync::watch, time::sleep};
 
+use super::permit::Permit;
 use crate::server::{
     http::{HttpClient, Trust, handover::HttpConnection},
     listen::{
@@ -23,23 +21,6 @@ use crate::server::{
 pub(crate) const HTTP_IDLE_MIN: Duration = Duration::from_secs(1);
 /// The maximum lifetime of a connection that does not count as a client.
 const HTTP_LIFETIME: Duration = Duration::from_secs(60);
-
-/// The permit with which a connection arrives.
-pub(super) enum Permit {
-    Handshake(HandshakePermit),
-    /// It has waited for the node, and counts as a client already.
-    Client(OwnedSemaphorePermit),
-}
-
-impl Permit {
-    /// Completes when the connection must make room for another handshake.
-    pub(super) async fn evicted(&self) {
-        match self {
-            Self::Handshake(permit) => permit.evicted().await,
-            Self::Client(_) => pending().await,
-        }
-    }
-}
 
 impl Acceptor {
     /// Serves an HTTP connection. The limit of the port applies to it if it is an etcd client.

@@ -1,18 +1,18 @@
 //! An accept loop for brief connections, such as probes, which must get through however many others are open.
 
-use std::{io, pin::pin};
+use std::{io, pin::pin, time::Duration};
 
 use futures::{Stream, StreamExt as _};
 use kv_net::Io;
 use tokio::{task::JoinSet, time::sleep};
 
-use crate::server::{
-    listen::{accept::ACCEPT_BACKOFF, socket::Remote},
-    net::handshake_limit::HandshakeLimit,
-};
+use crate::server::{listen::socket::Remote, net::handshake_limit::HandshakeLimit};
 
 /// Beyond this many connections, a new one displaces the oldest.
 const CONNECTIONS_MAX: usize = 64;
+
+/// The pause after `accept` has failed, most likely for lack of file descriptors.
+pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Serves connections until `stop` completes, and returns those that are still open.
 ///

@@ -15,7 +15,7 @@ use crate::server::{
         self, Body, HttpResponse, Trust,
         handover::{EarlyConnection, HttpConnection, LateHandler},
     },
-    listen::{accept::PortState, accept_http::Permit, lobby::Lobby, socket::Remote},
+    listen::{accept::PortState, lobby::Lobby, permit::Permit, socket::Remote},
     net::{
         handshake_limit::HandshakePermit,
         http_connection::{HTTP2, HttpOptions},

@@ -8,7 +8,7 @@ use kv_service::BackgroundJob;
 use tokio::sync::{Semaphore, SetOnce};
 
 use crate::server::{
-    listen::{accept::Acceptor, seeking, socket::Remote},
+    listen::{accept::Acceptor, socket::Remote},
     net::http_connection::HttpOptions,
 };
 
@@ -70,9 +70,7 @@ impl Lobby {
     pub(super) async fn awaits_operator(&self, remote: &Remote) -> bool {
         let is_superseded =
             self.node.get().is_some_and(|it| it.service.view().client_gate().is_superseded());
-        is_superseded
-            || seeking::is_standing_by(&self.progress)
-            || self.cluster_awaits_auth(remote).await
+        is_superseded || self.progress.is_standing_by() || self.cluster_awaits_auth(remote).await
     }
 
     /// Records a failure to accept a connection.

@@ -8,6 +8,7 @@ pub(crate) mod held;
 #[cfg(feature = "etcd")]
 mod held_calls;
 pub(crate) mod lobby;
+mod permit;
 mod probe_port;
 pub(crate) mod seeking;
 pub(crate) mod socket;

@@ -12,7 +12,7 @@ use kv_node::{
     discovery::{EtcdSource, Search, Start, cancelled},
     start::Environment,
 };
-use kv_replica::{OpenError, Progress, url_address};
+use kv_replica::{OpenError, url_address};
 use kv_runtime::Runtime;
 use kv_service::Transport;
 use kv_state::identity::cluster_id;
@@ -33,11 +33,6 @@ use crate::{
 
 const STANDING_BY: &str =
     "this node was removed from the cluster: stop it, or restart it to join again";
-
-/// Returns whether the node has been removed, and only waits to be stopped.
-pub(super) fn is_standing_by(progress: &Progress) -> bool {
-    progress.to_string().ends_with(STANDING_BY)
-}
 
 /// Returns `config` with the node's ids. Blocks until they are known, or the start is cancelled.
 pub(crate) fn resolve_ids(
@@ -70,7 +65,7 @@ pub(crate) fn resolve_ids(
             },
             Start::Removed => {
                 tracing::warn!("{STANDING_BY}");
-                env.progress.set_awaited(Some(STANDING_BY));
+                env.progress.stand_by(STANDING_BY);
                 runtime.block_on(cancelled(&env.progress));
                 let (dir, source) = (config.data_dir.clone(), io::Error::other(STANDING_BY));
                 return Err(OpenError::Directory { operation: "use", dir, source }.into());

@@ -30,8 +30,9 @@ use crate::compaction::blob_gc::{GARBAGE_PERCENT, portion_bytes};
 use crate::compaction::claims::{ClaimId, Claims};
 use crate::compaction::cut::Cutter;
 use crate::compaction::manual::{self, KeyRange, Manual};
-use crate::compaction::merge::{Merge, MergeSpec, Merged, Older, Tally};
+use crate::compaction::merge::{Merge, MergeSpec, Merged, Older};
 use crate::compaction::neighbours::Neighbours;
+use crate::compaction::output::Tally;
 use crate::compaction::picker::{
     Method, Pick, PickOptions, debt, depth, free_of_charge, has_many_small, may_be_due, pick,
 };

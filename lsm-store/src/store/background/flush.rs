@@ -18,7 +18,8 @@ use lsm_table::sstable::format::Codec;
 use lsm_table::sstable::reader::Table;
 
 use crate::compaction::cut::Cutter;
-use crate::compaction::merge::{Merge, MergeSpec, Merged, Older, OutputFile, Tally};
+use crate::compaction::merge::{Merge, MergeSpec, Merged, Older};
+use crate::compaction::output::{OutputFile, Tally};
 use crate::compaction::separate::BlobSpec;
 use crate::events::Event;
 use crate::manifest::current::table_path;

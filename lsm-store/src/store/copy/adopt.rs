@@ -42,8 +42,8 @@ use crate::store::copy::description::Description;
 use crate::store::copy::files::{
     check_digest, link_or_copy, read_and_digest, read_whole, remove_dir, write_file, wrong_digest,
 };
+use crate::store::lock::lock;
 use crate::store::newest_in;
-use crate::store::recovery::lock;
 use crate::wal;
 
 /// Returns the directory for incoming copies.

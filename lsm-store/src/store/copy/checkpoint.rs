@@ -30,7 +30,7 @@ use crate::store::Store;
 use crate::store::copy::description::{Description, SnapshotTable};
 use crate::store::copy::files::{check_digest, link_or_copy, read_whole, remove_dir, write_file};
 use crate::store::inner::Inner;
-use crate::store::recovery::lock;
+use crate::store::lock::lock;
 
 /// A copy of a store in a directory: either a checkpoint of the whole store, which can be opened as a store, or an
 /// export of a key range. It can be read table by table and sent to another store, which receives it with

@@ -11,5 +11,6 @@ mod mend;
 pub(crate) mod patch;
 mod rebuild;
 pub(crate) mod salvage;
+pub(crate) mod salvaged;
 pub(crate) mod scrub;
 pub(crate) mod verify;

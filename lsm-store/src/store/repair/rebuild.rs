@@ -34,7 +34,7 @@ use crate::options::{Keep, LEVELS, Options};
 use crate::store::background::flush::layout;
 use crate::store::copy::files::read_and_digest;
 use crate::store::repair::damage::Damage;
-use crate::store::repair::salvage::{Salvaged, Target, split_blobs};
+use crate::store::repair::salvaged::{Salvaged, Target, split_blobs};
 use crate::wal;
 
 const LAST_LEVEL: usize = LEVELS - 1;

@@ -2,70 +2,18 @@
 
 use std::{iter, sync::Arc};
 
-use etcd_wire::messages::{FilterType, ResponseHeader, WatchCreateRequest, WatchResponse};
-use kv_types::{Change, Revision, Threshold};
+use etcd_wire::messages::{ResponseHeader, WatchResponse};
+use kv_types::{Change, Threshold};
 
 use super::{
     events::{Events, Page},
+    member::Member,
     multicast::Multicast,
 };
 use crate::transport::memory::Held;
 
 /// The size above which a response is fragmented, if the client allows it: etcd's request limit plus its overhead.
 const FRAGMENT_BYTES: Threshold = Threshold::new("watch fragment", 2 << 20).at_least(64);
-
-/// The options of one watch.
-#[derive(Clone, Copy)]
-pub(super) struct Member {
-    /// The watch receives the events after this revision.
-    pub(super) after: Revision,
-    /// The compaction revision when the watch was created.
-    compacted: Revision,
-    wants_puts: bool,
-    wants_deletes: bool,
-    pub(super) wants_progress: bool,
-    allows_fragments: bool,
-    pub(super) activity: Activity,
-}
-
-/// What a watch has received since the last tick of the progress notifications.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Activity {
-    Events,
-    Nothing,
-    /// Nothing for a whole interval, so a notification is due.
-    Overdue,
-}
-
-impl Member {
-    pub(super) fn new(request: &WatchCreateRequest, after: Revision, compacted: Revision) -> Self {
-        Self {
-            after,
-            compacted,
-            wants_puts: !request.filters.contains(&FilterType::NoPut.into()),
-            wants_deletes: !request.filters.contains(&FilterType::NoDelete.into()),
-            wants_progress: request.progress_notify,
-            allows_fragments: request.fragment,
-            activity: Activity::Nothing,
-        }
-    }
-
-    pub(super) fn wants(&self, change: &Change) -> bool {
-        let is_wanted = if change.now.is_some() { self.wants_puts } else { self.wants_deletes };
-        is_wanted && change.revision > self.after
-    }
-
-    /// Returns whether an event keeps its previous value. Kubernetes relies on the absence of one that only the cache still has.
-    pub(super) fn sees_previous(&self, change: &Change) -> bool {
-        change.revision > self.compacted
-    }
-
-    fn sees_same(&self, other: &Self, changes: &[Change]) -> bool {
-        changes.iter().all(|it| {
-            self.wants(it) == other.wants(it) && self.sees_previous(it) == other.sees_previous(it)
-        })
-    }
-}
 
 /// A batch of changes and the watches that receive it.
 pub(crate) struct EventBatch {
@@ -105,8 +53,9 @@ impl EventBatch {
 
 #[cfg(test)]
 mod tests {
+    use etcd_wire::messages::WatchCreateRequest;
     use etcd_wire::{PREFIX_BYTES, Prefix};
-    use kv_types::{KeyValue, LeaseId};
+    use kv_types::{KeyValue, LeaseId, Revision};
     use prost::Message as _;
 
     use super::*;

@@ -8,7 +8,7 @@ use kv_types::Change;
 use prost::encoding::message;
 use serde::{Serialize, Serializer};
 
-use super::batch::Member;
+use super::member::Member;
 use crate::{caller::signed, transport::memory::Held};
 
 /// The field number of `WatchResponse::events`.

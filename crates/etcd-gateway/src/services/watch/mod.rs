@@ -10,6 +10,7 @@
 mod batch;
 mod events;
 mod invalid_token;
+mod member;
 mod multicast;
 mod requests;
 
@@ -27,7 +28,8 @@ use tokio::{
 };
 
 use self::{
-    batch::{Activity, EventBatch, Member},
+    batch::EventBatch,
+    member::{Activity, Member},
     multicast::Multicast,
 };
 use crate::{

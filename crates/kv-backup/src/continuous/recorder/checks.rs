@@ -6,10 +6,9 @@ use std::{fmt::Display, time::Duration};
 
 use super::{HEARTBEAT, Observation, Recorder, Stop, Timer};
 use crate::Warning;
-use crate::continuous::catalog::checked;
 use crate::continuous::index::Index;
 use crate::continuous::sealed::Version;
-use crate::continuous::{millis, packs, segment};
+use crate::continuous::{checked::checked, millis, packs, segment};
 use crate::error::BackupError;
 
 /// How often the files in a bucket are checked, where each request is paid for.

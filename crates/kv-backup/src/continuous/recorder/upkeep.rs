@@ -7,9 +7,9 @@ use tokio::time::timeout;
 
 use super::{HEARTBEAT, Recorder, Stop, Timer, flatten};
 use crate::Warning;
-use crate::continuous::catalog::{Catalog, checked};
 use crate::continuous::packs::{self, Merged};
 use crate::continuous::snapshots::SnapshotId;
+use crate::continuous::{catalog::Catalog, checked::checked};
 use crate::continuous::{retention, system_time};
 
 /// How often the backup is reported to the cluster while its position stays the same. A report costs a log entry.

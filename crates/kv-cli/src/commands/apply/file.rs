@@ -11,7 +11,8 @@ use kv_formats::jsonl::lines::{self, Lines};
 use kv_types::units::counted;
 
 use crate::args::{Apply, KeyForm, Layout, Lists, Reading};
-use crate::commands::import::{full_key, is_skipped};
+use crate::commands::lists::full_key;
+use crate::commands::steps::is_skipped;
 use crate::failure::Failure;
 use crate::formats::{self, Collection, EMPTY_MAP_FIX, Entry, Item, LAYOUT_FIX, Stop};
 use crate::output::{Print as _, cell, narrate};

@@ -6,7 +6,10 @@ use futures::StreamExt as _;
 use kv_client::{Client, Error, LeaseId};
 
 use super::watchers::Seen;
-use super::worker::{Keys, Tally, write_of};
+use super::{
+    values::write_of,
+    worker::{Keys, Tally},
+};
 
 /// The maximum number of keys to read back.
 const SAMPLE: usize = 1000;

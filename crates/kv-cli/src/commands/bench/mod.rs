@@ -9,6 +9,7 @@
 
 mod check;
 mod leases;
+mod values;
 mod watchers;
 mod worker;
 

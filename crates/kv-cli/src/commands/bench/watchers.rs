@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
-use super::worker::write_of;
+use super::values::write_of;
 
 /// The count and an order-independent checksum of a set of writes.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

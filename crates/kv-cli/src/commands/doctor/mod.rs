@@ -20,8 +20,7 @@ use kv_types::{
 };
 use tokio::time::timeout;
 
-use super::status::await_catch_up;
-use super::{builder, bundle, events::is_within, overview};
+use super::{builder, bundle, catch_up::await_catch_up, events::is_within, overview};
 use crate::args::{DEFAULT_ENDPOINTS, Format, Global};
 use crate::failure::Failure;
 use crate::output::{Emphasis, Output, escape};

@@ -13,8 +13,10 @@ use kv_formats::{
 use tokio::sync::{Semaphore, mpsc};
 
 use super::surplus::{Deletions, Surplus};
-use super::{BYTES_AHEAD, Line, Message, full_key, is_skipped};
+use super::{BYTES_AHEAD, Line, Message};
 use crate::args::{KeyForm, Reading};
+use crate::commands::lists::full_key;
+use crate::commands::steps::is_skipped;
 use crate::formats::{self, Collection, Entry, Item, Lost, Place, Stop};
 use crate::output::cell;
 

@@ -34,15 +34,15 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use kv_client::{Client, Effect, Error, ErrorKind, tools::native_lock_of};
+use kv_client::{Client, Effect, Error, ErrorKind};
 use kv_formats::jsonl::{Object, lines};
-use kv_types::{LeaseId, lock_queue, units::Warning};
+use kv_types::{LeaseId, units::Warning};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::spawn_blocking;
 
 use self::{deferred::Deferred, file::File, source::Source};
 use super::{builder, connect, lists::ListsUnder, seconds_text};
-use crate::args::{Format, Global, Import, KeyForm};
+use crate::args::{Format, Global, Import};
 use crate::failure::{Failure, failed};
 use crate::formats::{Lost, Place};
 use crate::output::{Output, Print as _, escape, narrate};
@@ -350,18 +350,4 @@ impl Run {
         self.counts.skipped += 1;
         narrate(&format!("skipped {} {place}: {reason}", self.name));
     }
-}
-
-/// Returns the key under which an entry of a file is stored.
-pub(super) fn full_key(prefix: &str, form: Option<KeyForm>, key: &[u8]) -> Bytes {
-    let prefix = if form == Some(KeyForm::Full) { "" } else { prefix };
-    [prefix.as_bytes(), key].concat().into()
-}
-
-/// Returns whether to skip a key because, without its lease, it would never expire.
-pub(super) fn is_skipped(key: &Bytes, lease: LeaseId, permanent: bool) -> bool {
-    // Without a lease, an entry in the queue of a lock would block that lock for ever.
-    lease != LeaseId::NONE && !permanent
-        || native_lock_of(key).is_some()
-        || lock_queue(key, lease).is_some()
 }

@@ -13,9 +13,9 @@ use kv_types::{
 };
 
 pub(super) use self::{lost_writes::lost_writes, rejoin::rejoin};
-use super::builder;
-use super::members::{confirm, join_ids};
+use super::{builder, overview::join_ids};
 use crate::args::Global;
+use crate::ask::confirm_change;
 use crate::failure::Failure;
 use crate::output::{Print as _, escape, narrate};
 use crate::progress::waiting;
@@ -56,7 +56,8 @@ pub(super) async fn take_over(
     let leases = if keep_leases { Leases::Keep } else { Leases::End };
     show(&plan, leases);
     if !global.yes {
-        confirm(global, &format!("take over with the voters {}", join_ids(&plan.voters))).await?;
+        confirm_change(global, &format!("take over with the voters {}", join_ids(&plan.voters)))
+            .await?;
         check_fenced().await.map_err(Failure::Write)?;
     }
     let members =

@@ -11,10 +11,10 @@ use kv_types::{Role, takeover::MemberReport, units::show_duration};
 use super::lost_writes::{compare_access, doubt_about};
 use super::{find_superseded, label, patient};
 use crate::args::Global;
-use crate::commands::members::{confirm, join_ids};
 use crate::failure::Failure;
 use crate::output::{escape, narrate};
 use crate::progress::waiting;
+use crate::{ask::confirm_change, commands::overview::join_ids};
 
 const POLL: Duration = Duration::from_millis(200);
 
@@ -43,7 +43,7 @@ pub(in crate::commands) async fn rejoin(
     if let Some(doubt) = doubt_about(&members) {
         narrate(doubt);
     }
-    confirm(global, &question).await?;
+    confirm_change(global, &question).await?;
     if named.is_empty() {
         // An earlier run may have been interrupted.
         let is_whole = |status: &ClusterStatus, _index| {

@@ -17,7 +17,7 @@ use raft_core::NodeId;
 
 use super::overview::NEEDS_OPERATE;
 use super::{
-    bare_builder, builder, client, protection::confirm_on_all_nodes, status::await_catch_up,
+    bare_builder, builder, catch_up::await_catch_up, client, protection::confirm_on_all_nodes,
 };
 use crate::args::{Global, NodeName, Tls};
 use crate::ask;
