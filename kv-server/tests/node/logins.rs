@@ -4,6 +4,7 @@ use etcd_wire::messages::Nothing;
 use kv_client::{Credentials, ErrorKind, Result, Secret};
 use kv_test_client::strict::{INVALID_TOKEN, authenticate, outcome};
 use kv_testbed::{client_addr, peer_addr, until};
+use kv_types::{AccessChange, Redacted, WriteOperation, WriteRequest};
 
 use crate::secured::Secured;
 
@@ -74,5 +75,26 @@ fn node_that_knows_no_users_yet_does_not_reject_a_password() {
             cluster.client_builder(&[2]).credentials(Credentials::password("alice", "alice"));
         let error = async { builder.connect().await?.get("key").await }.await.unwrap_err();
         assert!(error.is_retryable() && !error.to_string().contains("password"), "{error}");
+    });
+}
+
+/// Without a key, no etcd client could log in to free the space.
+#[test]
+fn full_store_still_gets_a_signing_key() {
+    let token_key = Redacted::new(vec![7; 32]);
+    let install = WriteOperation::Access(AccessChange::InitTokenKey { token_key });
+    let command = kv_state::command::encode(&WriteRequest { tag: None, operation: install });
+    assert!(!kv_state::adds_data(&command), "the node's own change after a recovery");
+
+    Secured::run(1, async |secured| {
+        let cluster = secured.cluster;
+        cluster.stop(1).await;
+        cluster.operate(|it| it.quota_bytes = 1);
+        cluster.restart(1).await;
+        let alice = secured.client("alice");
+        until("it is full", async || fails_with(alice.put("a", ""), ErrorKind::NoSpace).await)
+            .await;
+        alice.access().rotate_token_key().await.unwrap();
+        authenticate(&cluster.etcd(1).await, "alice", "alice").await.unwrap();
     });
 }

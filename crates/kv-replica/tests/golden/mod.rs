@@ -1,10 +1,11 @@
 //! Checks that this build applies the logs of releases 0.1.0 and 0.4.0 to 0.7.0 exactly as they did. The data comes from
 //! killed nodes; `data/VERSION/README.md` describes how it was created.
 
-use std::{collections::BTreeSet, fs, path::Path, sync::Arc};
+use std::{collections::BTreeSet, fs, path::Path, sync::Arc, time::Duration};
 
-use kv_replica::Parts;
+use kv_replica::{Parts, finish_recovery_in_place, recover_in_place};
 use kv_state::{
+    identity::Identity,
     jobs::{Applied, ApplyDone, ApplyJob},
     level::Level,
 };
@@ -222,4 +223,24 @@ fn directory_of_0_1_0_opens_and_replicates() {
     });
     assert!(agreed, "{:?}", cluster.snapshot_events);
     assert_eq!(cluster.content(3), cluster.content(1));
+}
+
+/// A recovery logs commands of a later level than the data has.
+#[test]
+fn directory_of_0_1_0_is_recovered() {
+    let (disk, dir) = (directory(NODE), Path::new(DIR));
+    let vfs: Arc<dyn Vfs> = Arc::new(disk.clone());
+    recover_in_place(&vfs, dir, 7, Duration::ZERO).unwrap();
+    finish_recovery_in_place(&disk, dir).unwrap();
+
+    let mut cluster = Cluster::new(1, 1);
+    cluster.crash(1, CrashPolicy::LOSE_UNSYNCED);
+    let identity = Identity::read(&disk, dir, Level::NEWEST).unwrap().unwrap();
+    cluster.node(1).config.cluster_id = identity.cluster_id;
+    cluster.node(1).vfs = disk;
+    cluster.start(1).unwrap();
+    cluster.await_leader();
+    cluster.write(1, &put("written", "after the recovery")).unwrap();
+    assert!(cluster.status(1).applied.level >= Level::BASELINE);
+    assert_eq!(cluster.content(1).len(), EXPORT.lines().count() + 1);
 }
