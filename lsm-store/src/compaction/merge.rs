@@ -7,7 +7,6 @@ use lsm_table::iter::level::Tables;
 use lsm_table::iter::merge::MergeIter;
 use lsm_table::sstable::builder::{TableBuilder, TableLayout};
 use lsm_table::sstable::{TableMeta, entry_digest};
-use lsm_table::vfs::VfsFile;
 
 use super::output::{OutputFile, Tally};
 use crate::compaction::cut::{self, Cutter};

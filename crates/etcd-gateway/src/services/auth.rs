@@ -15,8 +15,8 @@ use etcd_wire::{
 };
 use kv_state::access::{Need, Rules};
 use kv_types::{
-    AccessChange, AccessReport, BACKUP, Fault, KeyRange, LOCKED_HASH, Login, LoginRefusal,
-    OPERATOR, Permission, READER, ROOT, Revision, RoleReport, Secret, UserReport, WriteOperation,
+    AccessChange, AccessReport, BACKUP, Fault, LOCKED_HASH, Login, LoginRefusal, OPERATOR,
+    Permission, READER, ROOT, Revision, RoleReport, Secret, UserReport, WriteOperation,
     bcrypt_cost, calls,
 };
 use tonic::{Code, Status};
@@ -386,7 +386,8 @@ impl Caller {
             if request.name == ROOT && directory.is_built_in(ROOT) {
                 return Ok(Vec::new());
             }
-            Ok(set_permission(directory.role(&request.name)?, range, wanted))
+            let (role, (read, write)) = (directory.role(&request.name)?.name.clone(), wanted);
+            Ok(vec![AccessChange::SetPermission { role, range, read, write }])
         })
         .await
     }
@@ -406,19 +407,11 @@ impl Caller {
             if !both.iter().any(|it| role.permissions.contains(it)) {
                 return Err(not_granted());
             }
-            Ok(set_permission(role, range, (false, false)))
+            let role = role.name.clone();
+            Ok(vec![AccessChange::SetPermission { role, range, read: false, write: false }])
         })
         .await
     }
-}
-
-/// Returns the changes that set what a role may do with a range.
-fn set_permission(
-    role: &RoleReport,
-    range: KeyRange,
-    (read, write): (bool, bool),
-) -> Vec<AccessChange> {
-    vec![AccessChange::SetPermission { role: role.name.clone(), range, read, write }]
 }
 
 #[cfg(test)]

@@ -7,7 +7,6 @@ use etcd_wire::{
     Prefix, append_frame,
     messages::{KeyValue, RangeResponse},
 };
-use futures::{StreamExt as _, TryStreamExt as _};
 use kv_service::{Account, Charge, MemoryBudget};
 use kv_types::{Overload, Threshold};
 use parking_lot::Mutex;

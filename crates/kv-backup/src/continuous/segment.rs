@@ -12,7 +12,6 @@
 use std::io::{BufWriter, IntoInnerError, Write as _};
 
 use bytes::Bytes;
-use futures::StreamExt as _;
 use kv_formats::jsonl::{Fields, Object, item};
 use kv_types::{IncarnationId, KeyValue, LeaseId, Revision};
 use serde::{Deserialize, Serialize};

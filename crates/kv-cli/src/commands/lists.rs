@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::TryStreamExt as _;
 use kv_client::{Client, Error, prefix};
 use kv_types::{KeyRange, KeyValue, LeaseId};
 use parking_lot::Mutex;

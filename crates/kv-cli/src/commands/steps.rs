@@ -3,7 +3,6 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
-use futures::StreamExt as _;
 use kv_backup::continuous::Values;
 use kv_client::{
     Client, Error, ErrorKind,

@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::{FutureExt as _, StreamExt as _};
 use kv_net::Connector;
 use raft_core::NodeId;
 use raft_rpc::{ConnectOptions, Connection, LeaderClient, Purpose, SendBacklog, connect_leader};

@@ -118,7 +118,6 @@ mod tests {
 
     use std::assert_matches;
 
-    use bytes::BytesMut;
     use kv_types::{
         Condition, Fault, Response, Revision, SessionTag, WriteOperation, WriteRequest,
     };
@@ -138,10 +137,9 @@ mod tests {
 
     fn waiters(writes: &ForwardedWrites, commands: &[Bytes]) -> Vec<ApplyWaiter<SharedSlot>> {
         let entry = |(index, command): (u64, &Bytes)| {
-            let mut body = BytesMut::new();
-            command::stamp_into(5, command, &mut body);
+            let body = command::stamped(5, command);
             let pos = LogPos { term: Term(1), index: LogIndex(index) };
-            Entry { pos, body: Body::Command(body.freeze()) }
+            Entry { pos, body: Body::Command(body) }
         };
         writes.waiters(&(1..).zip(commands).map(entry).collect::<Vec<_>>(), |slot| slot)
     }

@@ -173,16 +173,15 @@ impl Backlog {
 
 #[cfg(test)]
 mod tests {
-    use bytes::BytesMut;
+
     use raft_core::Term;
 
     use super::*;
 
     fn expiry(index: u64, stamp_ms: u64, lease: LeaseId) -> Entry {
-        let mut body = BytesMut::new();
-        command::stamp_into(stamp_ms, &command::end_leases(&[lease]), &mut body);
+        let body = command::stamped(stamp_ms, &command::end_leases(&[lease]));
         let pos = LogPos { term: Term(1), index: LogIndex(index) };
-        Entry { pos, body: Body::Command(body.freeze()) }
+        Entry { pos, body: Body::Command(body) }
     }
 
     #[test]

@@ -364,7 +364,7 @@ fn millis(duration: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use bytes::BytesMut;
+
     use raft_core::{Body, Entry, LogPos, Term};
 
     use super::*;
@@ -392,11 +392,10 @@ mod tests {
     }
 
     fn backlog_of(command: &[u8], stamp_ms: u64) -> Backlog {
-        let mut body = BytesMut::new();
-        command::stamp_into(stamp_ms, command, &mut body);
+        let body = command::stamped(stamp_ms, command);
         let pos = LogPos { term: Term(1), index: APPLIED.next() };
         let mut backlog = Backlog::default();
-        backlog.append(&[Entry { pos, body: Body::Command(body.freeze()) }]);
+        backlog.append(&[Entry { pos, body: Body::Command(body) }]);
         backlog
     }
 

@@ -125,11 +125,7 @@ impl<W> Consensus<W> {
         commands: impl IntoIterator<Item = Bytes>,
         waiter: Option<W>,
     ) {
-        let stamp = |command: Bytes| {
-            let mut body = BytesMut::new();
-            command::stamp_into(stamp_ms, &command, &mut body);
-            body.freeze()
-        };
+        let stamp = |command: Bytes| command::stamped(stamp_ms, &command);
         let (ticket, commands) = (self.ticket(), commands.into_iter().map(stamp).collect());
         let waiters = waiter.map(|waiter| (false, waiter)).into_iter().collect();
         self.proposals.submitted.push_back((ticket, waiters));

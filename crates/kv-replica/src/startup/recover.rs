@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use kv_state::{
     Author, SUPERUSER, command,
     identity::{IDENTITY_FILE, Identity, IdentityError},
@@ -479,12 +479,8 @@ pub(crate) fn incarnation_entries(
         commands.push((stamp_ms, command));
     }
     let entry = |((stamp_ms, command), index): ((u64, Bytes), u64)| {
-        let mut body = BytesMut::new();
-        command::stamp_into(stamp_ms, &command, &mut body);
-        Entry {
-            pos: LogPos { index: LogIndex(index), ..after },
-            body: Body::Command(body.freeze()),
-        }
+        let body = command::stamped(stamp_ms, &command);
+        Entry { pos: LogPos { index: LogIndex(index), ..after }, body: Body::Command(body) }
     };
     Ok(commands.into_iter().zip(after.index.0 + 1..).map(entry).collect())
 }

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, io, path::Path, sync::Arc};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use kv_state::{
     Applier, Author, SUPERUSER, command,
     level::Level,
@@ -238,10 +238,9 @@ impl Seeder<'_> {
         if self.applier.waits_for_space() {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let mut body = BytesMut::new();
-        command::stamp_into(0, command, &mut body);
+        let body = command::stamped(0, command);
         let pos = LogPos { index: self.applier.applied().index.next(), term: TERM };
-        let entry = Entry { pos, body: Body::Command(body.freeze()) };
+        let entry = Entry { pos, body: Body::Command(body) };
         self.applier.apply::<()>(&[entry], &[]).map(drop).map_err(io::Error::other)
     }
 }

@@ -513,7 +513,15 @@ pub fn tick() -> Bytes {
     header(KIND_TICK, None, 0).freeze()
 }
 
-/// Appends an entry's body to `out`: the timestamp and the command.
+/// Returns an entry's body: the timestamp and the command.
+#[must_use]
+pub fn stamped(cluster_time_ms: u64, command: &[u8]) -> Bytes {
+    let mut body = BytesMut::with_capacity(STAMP_BYTES + command.len());
+    stamp_into(cluster_time_ms, command, &mut body);
+    body.freeze()
+}
+
+/// Like [`stamped`], but appends the body to `out`.
 #[inline]
 pub fn stamp_into(cluster_time_ms: u64, command: &[u8], out: &mut BytesMut) {
     out.put_u64_le(cluster_time_ms);

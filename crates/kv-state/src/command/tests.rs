@@ -165,9 +165,8 @@ fn compressed_put_is_validated_and_requires_level_four() {
 #[test]
 fn stamped_command_round_trips() {
     let command = encode(&put(Condition::Absent));
-    let mut body = BytesMut::new();
-    stamp_into(1234, &command, &mut body);
-    let body = body.freeze();
+    let body = stamped(1234, &command);
+    let body = body;
     assert_eq!(body[..8], 1234_u64.to_le_bytes(), "the timestamp comes first");
     assert_eq!(stamp_of(&body), Some(1234), "the stamp can be read alone");
     let (stamp, read) = decode_stamped(body).unwrap();

@@ -37,10 +37,9 @@ impl Signed {
 
     pub(super) fn apply(&mut self, command: &[u8], return_previous: bool) -> Outcome<Response> {
         self.index += 1;
-        let mut body = BytesMut::new();
-        command::stamp_into(0, command, &mut body);
+        let body = command::stamped(0, command);
         let pos = LogPos { term: Term(1), index: LogIndex(self.index) };
-        let entries = [Entry { pos, body: Body::Command(body.freeze()) }];
+        let entries = [Entry { pos, body: Body::Command(body) }];
         let waiters = vec![ApplyWaiter { index: pos.index, return_previous, waiter: () }];
         let job = ApplyJob::Entries { entries: entries.into(), waiters };
         self.applier.handle(job).1.pop().expect("there is one waiter").1

@@ -32,10 +32,9 @@ impl Node {
     }
 
     fn apply(&mut self, command: &[u8]) -> Outcome<Response> {
-        let mut body = BytesMut::new();
-        command::stamp_into(0, command, &mut body);
+        let body = command::stamped(0, command);
         let pos = LogPos { term: Term(1), index: self.0.state.pos.index.next() };
-        let entries = [Entry { pos, body: Body::Command(body.freeze()) }];
+        let entries = [Entry { pos, body: Body::Command(body) }];
         let waiter = ApplyWaiter { index: pos.index, return_previous: false, waiter: () };
         self.0.apply(&entries, &[waiter]).unwrap().remove(0)
     }

@@ -23,9 +23,8 @@ fn apply_all(applier: &mut Applier, entries: &[Entry]) {
 
 #[test]
 fn digests_do_not_depend_on_batching_flushes_restarts_or_later_writes() {
-    let mut body = BytesMut::new();
-    command::stamp_into(0, &command::scan_rows(&scan()), &mut body);
-    let body = Body::Command(body.freeze());
+    let body = command::stamped(0, &command::scan_rows(&scan()));
+    let body = Body::Command(body);
     for seed in 0..8 {
         let (log, _answers) = Generator::new(seed).log(240);
         let mut entries: Vec<Entry> = (1..).zip(&log).map(|(index, it)| it.entry(index)).collect();

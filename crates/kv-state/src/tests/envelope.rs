@@ -88,9 +88,8 @@ fn all_kinds() -> Vec<Bytes> {
 
 /// Returns the results of all functions that inspect a command.
 fn inspect(command: &Bytes) -> String {
-    let mut body = BytesMut::new();
-    command::stamp_into(5, command, &mut body);
-    let body = body.freeze();
+    let body = command::stamped(5, command);
+    let body = body;
     let entry = Entry { pos: LogPos::default(), body: Body::Command(body.clone()) };
     let decoded = command::decode(command.clone()).unwrap();
     let flags = [

@@ -15,10 +15,9 @@ impl Log {
     }
 
     pub(super) fn push(&mut self, stamp_ms: u64, command: &[u8]) {
-        let mut body = BytesMut::new();
-        command::stamp_into(stamp_ms, command, &mut body);
+        let body = command::stamped(stamp_ms, command);
         let pos = LogPos { term: Term(1), index: LogIndex(self.entries.len() as u64 + 1) };
-        self.entries.push(Entry { pos, body: Body::Command(body.freeze()) });
+        self.entries.push(Entry { pos, body: Body::Command(body) });
     }
 
     /// Applies the outstanding entries, and returns a reader.

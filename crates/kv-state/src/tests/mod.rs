@@ -104,10 +104,9 @@ impl Logged {
             |value: &[u8]| (!index.is_multiple_of(3)).then(|| compressed::compress(value));
         let encode = |request| command::encode_compressed_by(request, compress);
         let command = self.request.as_ref().map_or_else(command::tick, encode);
-        let mut body = BytesMut::new();
-        command::stamp_into(self.stamp_ms, &command, &mut body);
+        let body = command::stamped(self.stamp_ms, &command);
         let pos = LogPos { term: Term(1 + index / 50), index: LogIndex(index) };
-        Entry { pos, body: Body::Command(body.freeze()) }
+        Entry { pos, body: Body::Command(body) }
     }
 
     fn wants_previous(&self) -> bool {

@@ -1,7 +1,6 @@
 //! The values of a benchmark, which name the write that stored them.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use futures::StreamExt as _;
 
 /// Builds a value: 16 bytes that identify the write, followed by incompressible bytes.
 pub(super) fn value(caller: u64, write: u64, bytes: usize) -> Bytes {
