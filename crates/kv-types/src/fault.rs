@@ -1,7 +1,9 @@
 //! [`Fault`]: the reason why a request has failed.
 
+use std::num::NonZeroU64;
+
 use raft_core::NodeId;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::{Exceeded, LeaseId, Overload, Revision};
 
@@ -121,7 +123,8 @@ pub enum Fault {
     /// The node's storage failed. For a write, the outcome is unknown.
     #[error("storage of node {node}: {reason}")]
     Storage {
-        /// The node that reports the error.
+        /// The node that reports the error, or that an alarm names.
+        #[serde(deserialize_with = "alarmed_node")]
         node: NodeId,
         /// The cause.
         reason: String,
@@ -185,7 +188,8 @@ pub enum Fault {
     /// The store has reached its quota. No effect.
     #[error("the store is full: node {node} has reached its quota (`quota.size`)")]
     QuotaExceeded {
-        /// The node that reports the error.
+        /// The node that reports the error, or that an alarm names.
+        #[serde(deserialize_with = "alarmed_node")]
         node: NodeId,
     },
     /// The write was executed, but no retry can obtain its response. Its condition may have failed.
@@ -244,6 +248,11 @@ pub enum Fault {
         /// The delay before a retry, in milliseconds.
         retry_after_ms: u32,
     },
+}
+
+/// An alarm need not name a member, and release 0.7.0 then sends 0.
+fn alarmed_node<'de, D: Deserializer<'de>>(deserializer: D) -> Result<NodeId, D::Error> {
+    Ok(NodeId::new(u64::deserialize(deserializer)?).unwrap_or(NodeId(NonZeroU64::MAX)))
 }
 
 impl Fault {
@@ -322,5 +331,20 @@ pub enum LoginRefusal {
 impl From<&str> for LoginRefusal {
     fn from(reason: &str) -> Self {
         Self::Other(reason.to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::assert_matches;
+
+    use super::*;
+
+    #[test]
+    fn alarm_without_a_member_is_still_a_refusal() {
+        let mut bytes =
+            postcard::to_vec(&Fault::QuotaExceeded { node: NodeId::new(1).unwrap() }).unwrap();
+        bytes[1] = 0;
+        assert_matches!(postcard::from_bytes(&bytes), Ok(Fault::QuotaExceeded { .. }));
     }
 }

@@ -13,10 +13,10 @@ use crate::KeyValue;
 /// # let found = kv_types::KeyValue {
 /// #     key: "retries".into(),
 /// #     value: "three".into(),
-/// #     create_revision: 2,
-/// #     mod_revision: 2,
+/// #     create_revision: kv_types::Revision(2),
+/// #     mod_revision: kv_types::Revision(2),
 /// #     version: 1,
-/// #     lease: 0,
+/// #     lease: kv_types::LeaseId::NONE,
 /// # };
 /// let error = found.parse::<u32>().expect_err("it is a word");
 /// assert_eq!(error.to_string(), r#"the value of b"retries" is not a u32: invalid digit found in string"#);

@@ -6,12 +6,12 @@ mod backups;
 mod inspection;
 mod peer;
 mod repair;
+mod responses;
 mod space;
 mod transactions;
 
 use bytes::{Bytes, BytesMut};
 use kv_types::*;
-use kv_types::{LeaseId, Revision};
 use raft_core::{Envelope, LogIndex, LogPos, NodeId, Term};
 use raft_rpc::*;
 use serde::{Serialize, de::DeserializeOwned};
@@ -159,7 +159,7 @@ pub(crate) fn samples() -> Vec<Sample> {
     samples.response(Side::NativeResponse, "kv answer, metrics", metrics);
     samples.cancel::<NativeRequest>(Side::NativeRequest, "kv cancel");
 
-    for (name, answer) in responses() {
+    for (name, answer) in responses::responses() {
         samples.response(
             Side::NativeResponse,
             &format!("kv answer, {name}"),
@@ -191,10 +191,7 @@ pub(crate) fn samples() -> Vec<Sample> {
         LeaderRequest::Administer { timeout_ms: 900, request },
     );
     let written = Ok(Response::Written { revision: Revision(9), previous: None }.into());
-    let response = LeaderResponse::Write(vec![
-        written,
-        Err(Fault::NoLeader { node: NodeId::new(3).unwrap() }),
-    ]);
+    let response = LeaderResponse::Write(vec![written, Err(Fault::NoLeader { node: node(3) })]);
     samples.response(Side::LeaderResponse, "forward answer", response);
     for (name, ask) in snapshot_requests() {
         let request = SnapshotsRequest::Fetch { ask };
@@ -231,15 +228,9 @@ fn snapshot_responses() -> Vec<(&'static str, Result<SnapshotPart, SnapshotRefus
     vec![
         ("description", Ok(SnapshotPart::Description(description))),
         ("chunk", Ok(SnapshotPart::Chunk(chunk))),
-        (
-            "not now",
-            Err(SnapshotRefusal::NotNow { node: NodeId::new(3).unwrap(), reason: reason() }),
-        ),
-        ("unknown", Err(SnapshotRefusal::Unknown { node: NodeId::new(3).unwrap() })),
-        (
-            "damaged",
-            Err(SnapshotRefusal::Damaged { node: NodeId::new(3).unwrap(), reason: reason() }),
-        ),
+        ("not now", Err(SnapshotRefusal::NotNow { node: node(3), reason: reason() })),
+        ("unknown", Err(SnapshotRefusal::Unknown { node: node(3) })),
+        ("damaged", Err(SnapshotRefusal::Damaged { node: node(3), reason: reason() })),
     ]
 }
 
@@ -516,185 +507,6 @@ fn changes() -> Vec<MemberChange> {
         MemberChange::Demote { id: 2 },
         MemberChange::Remove { id: 1 },
         MemberChange::Replace { remove: 6, promote: 7 },
-    ]
-}
-
-fn responses() -> Vec<(&'static str, Result<Response, Fault>)> {
-    vec![
-        ("session", Ok(Response::Session { id: 300 })),
-        ("written", Ok(Response::Written { revision: Revision(6), previous: Some(key_value()) })),
-        ("deleted", Ok(Response::Deleted { revision: Revision(7), count: 2, previous: None })),
-        ("refused", Ok(Response::Refused { revision: Revision(7), current: Some(key_value()) })),
-        ("value", Ok(Response::Value { revision: Revision(7), found: Some(key_value()) })),
-        (
-            "page",
-            Ok(Response::Page { revision: Revision(7), items: vec![key_value()], more: true }),
-        ),
-        ("count", Ok(Response::Count { revision: Revision(7), count: 34_006 })),
-        (
-            "members",
-            Ok(Response::Admin(AdminResponse::Members {
-                revision: Revision(7),
-                members: status().members,
-            })),
-        ),
-        (
-            "handed over",
-            Ok(Response::Admin(AdminResponse::HandedOver { leader: Some(3), term: 8 })),
-        ),
-        ("kept alive", Ok(Response::Admin(AdminResponse::KeptAlive { ttls_ms: vec![10_000, 0] }))),
-        (
-            "leases",
-            Ok(Response::Admin(AdminResponse::Leases(vec![LeaseStatus {
-                lease: LeaseId(300),
-                ttl_ms: 10_000,
-                left_ms: 7_000,
-            }]))),
-        ),
-        (
-            "transaction",
-            Ok(Response::Transaction {
-                revision: Revision(9),
-                result: Nested::new(TransactionResult {
-                    succeeded: true,
-                    results: vec![Response::Written { revision: Revision(9), previous: None }],
-                }),
-            }),
-        ),
-        ("lease", Ok(Response::Lease { lease: LeaseId(300), ttl_ms: 10_000 })),
-        ("compacted to", Ok(Response::Compacted { oldest: Revision(40_211) })),
-        (
-            "changes",
-            Ok(Response::Changes {
-                revision: Revision(9),
-                changes: vec![Change {
-                    revision: Revision(5),
-                    key: bytes("key"),
-                    now: Some(key_value()),
-                    previous: None,
-                }],
-            }),
-        ),
-        (
-            "not leader",
-            Err(Fault::NotLeader {
-                node: NodeId::new(2).unwrap(),
-                hint: Some(NodeId::new(1).unwrap()),
-                hint_addr: Some("127.0.0.1:3331".to_owned()),
-            }),
-        ),
-        ("no leader", Err(Fault::NoLeader { node: NodeId::new(2).unwrap() })),
-        (
-            "overloaded",
-            Err(Fault::Overloaded { node: NodeId::new(2).unwrap(), retry_after_ms: 50 }),
-        ),
-        ("timeout", Err(Fault::Timeout { node: NodeId::new(2).unwrap() })),
-        (
-            "outcome unknown",
-            Err(Fault::OutcomeUnknown {
-                node: NodeId::new(2).unwrap(),
-                reason: "connection lost".to_owned(),
-            }),
-        ),
-        (
-            "too large",
-            Err(Fault::TooLarge {
-                node: NodeId::new(2).unwrap(),
-                what: "value".to_owned(),
-                size: 5_452_595,
-                limit: 1_048_576,
-                setting: "limits.value".to_owned(),
-            }),
-        ),
-        ("bad input", Err(Fault::BadInput { reason: "a key is empty".to_owned() })),
-        ("compacted", Err(Fault::Compacted { requested: Revision(812), oldest: Revision(40_211) })),
-        (
-            "future revision",
-            Err(Fault::FutureRevision {
-                node: NodeId::new(2).unwrap(),
-                requested: Revision(9),
-                current: Revision(8),
-            }),
-        ),
-        ("session expired", Err(Fault::SessionExpired { session: 300 })),
-        (
-            "bad sequence",
-            Err(Fault::BadSequence {
-                session: 300,
-                sequence: 4,
-                reason: "acknowledged before".to_owned(),
-            }),
-        ),
-        (
-            "too stale",
-            Err(Fault::TooStale { node: NodeId::new(2).unwrap(), age_ms: 900, max_age_ms: 500 }),
-        ),
-        ("shutting down", Err(Fault::ShuttingDown { node: NodeId::new(2).unwrap() })),
-        (
-            "storage",
-            Err(Fault::Storage { node: NodeId::new(2).unwrap(), reason: "no space".to_owned() }),
-        ),
-        (
-            "change refused",
-            Err(Fault::ChangeRefused {
-                node: NodeId::new(2).unwrap(),
-                reason: "node 9 is no member".to_owned().into(),
-                retry_after_ms: 50,
-            }),
-        ),
-        ("lease not found", Err(Fault::LeaseNotFound { lease: LeaseId(300) })),
-        ("level raised", Ok(Response::Admin(AdminResponse::LevelRaised { level: 2 }))),
-        (
-            "unsupported",
-            Err(Fault::Unsupported {
-                node: NodeId::new(2).unwrap(),
-                reason: "node 1 is too old".to_owned(),
-                advice: "install release 0.2.0 or newer on it".to_owned(),
-            }),
-        ),
-        (
-            "denied",
-            Err(Fault::Denied {
-                node: NodeId::new(2).unwrap(),
-                reason: "ci may not write b".to_owned(),
-                advice: "it may write a".to_owned(),
-            }),
-        ),
-        (
-            "login refused",
-            Err(Fault::LoginRefused {
-                node: NodeId::new(2).unwrap(),
-                reason: "the password is wrong".into(),
-                retry_after_ms: 1_000,
-            }),
-        ),
-        ("access", Ok(Response::Admin(AdminResponse::Access(Growing(access::report()))))),
-        ("lock keys", Ok(Response::Admin(AdminResponse::LockKeys(Vec::new())))),
-        ("backups", Ok(backups::list())),
-        ("space", Ok(space::page())),
-        (
-            "stamps",
-            Ok(Response::Admin(AdminResponse::Stamps(vec![WireStamp {
-                unix_ms: 300,
-                user: "al".into(),
-            }]))),
-        ),
-        (
-            "revision at",
-            Ok(Response::Admin(AdminResponse::RevisionAt {
-                revision: Some(Revision(7)),
-                oldest_unix_ms: 300,
-            })),
-        ),
-        ("access backup", Ok(Response::Admin(AdminResponse::AccessBackup(access::backup())))),
-        (
-            "no space",
-            Err(Fault::DiskFull {
-                node: NodeId::new(2).unwrap(),
-                free: 4_096,
-                needed: 268_435_456,
-            }),
-        ),
     ]
 }
 

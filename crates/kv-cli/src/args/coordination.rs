@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
+use clap::builder::TypedValueParser as _;
 use clap::{Args, Subcommand};
 use kv_types::LeaseId;
 
@@ -41,7 +42,7 @@ pub(crate) enum Lease {
         #[arg(value_parser = duration)]
         ttl: Duration,
         /// Id of the lease, instead of one that the store chooses.
-        #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+        #[arg(long, value_parser = clap::value_parser!(u64).range(1..).map(LeaseId))]
         id: Option<LeaseId>,
     },
     /// Renew leases; exit code 1 if one has expired.

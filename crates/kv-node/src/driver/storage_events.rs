@@ -31,7 +31,7 @@ struct EngineListener {
 /// Returns the event sink for the engine, and the inbox that it notifies of damage.
 pub(crate) fn listen(node: NodeId, jobs: Arc<FailingJobs>) -> (EventSink, Arc<Inbox<()>>) {
     let repair = Arc::new(Inbox::new(Load::NONE, Load::NONE));
-    let listener = EngineListener { node: node, repair: Arc::clone(&repair), jobs };
+    let listener = EngineListener { node, repair: Arc::clone(&repair), jobs };
     (EventSink::new(Arc::new(listener)), repair)
 }
 

@@ -147,7 +147,7 @@ impl<W> Consensus<W> {
             self.disk.full_peers.remove(&node);
             self.raft.report_peer_full(node, self.now);
         }
-        Fault::DiskFull { node: node, free, needed }
+        Fault::DiskFull { node, free, needed }
     }
 
     /// Returns a voter with a full disk, if the reachable voters with space do not form a quorum.
@@ -195,9 +195,7 @@ impl<W> Consensus<W> {
             .or(self.disk.imposed_limit)
             .map(|space| DiskReport::new(self.node_id, space));
         match own.or_else(|| self.full_peer_in_quorum()) {
-            Some(DiskReport { node, free, needed }) => {
-                Some(Fault::DiskFull { node: node, free, needed })
-            }
+            Some(DiskReport { node, free, needed }) => Some(Fault::DiskFull { node, free, needed }),
             None => {
                 self.disk.quota.exceeded().map(|_usage| Fault::QuotaExceeded { node: self.node_id })
             }
