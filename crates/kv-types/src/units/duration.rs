@@ -19,11 +19,13 @@ pub fn duration(text: &str) -> Result<Duration, String> {
             "missing unit in `{text}`: write {number}ms, {number}s, {number}h or {number}d"
         ));
     }
+    if text.split(|it: char| !it.is_alphabetic()).any(|unit| unit == "M") {
+        return Err(format!("ambiguous unit `M` in `{text}`: write m for minutes, or months"));
+    }
     let span = SpanParser::new().parse_span(number.to_ascii_lowercase());
     let signed = span.and_then(|span| span.to_duration(date(1970, 1, 1)));
-    // The library would read `1,000ms` as a millisecond, a mistyped time of day as hours, and `5M` as minutes.
-    let is_ambiguous = text.contains([',', ':'])
-        || text.split(|it: char| !it.is_alphabetic()).any(|unit| unit == "M");
+    // The library would read `1,000ms` as a millisecond, and a mistyped time of day as hours.
+    let is_ambiguous = text.contains([',', ':']);
     signed.and_then(Duration::try_from).ok().filter(|_| !is_ambiguous).ok_or_else(|| {
         format!(
             "invalid duration `{text}`: expected one such as 500ms, 1.5h or 7d, in ns, us, ms, s, m, h, d or w"
