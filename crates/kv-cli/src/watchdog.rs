@@ -1,7 +1,7 @@
 //! A second process that ends the job of `kvctl lock` if `kvctl` itself is killed or frozen.
 //!
-//! It reads lines of the form `GROUP MILLISECONDS` from a pipe, each of which sets the time at which it kills that process group. When
-//! the pipe closes, it sends SIGTERM at once.
+//! It reads lines of the form `GROUP MILLISECONDS` from a pipe, each of which sets the time at which it kills that process group. The
+//! time is on the monotonic clock, so a line that is read late does not postpone it. When the pipe closes, it sends SIGTERM at once.
 
 use std::io;
 use std::process::{ExitCode, Stdio};
@@ -9,6 +9,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal};
+use rustix::time::{ClockId, clock_gettime};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
@@ -39,8 +40,8 @@ impl Watchdog {
 
     /// Sets the time at which `group` is killed.
     pub(crate) async fn kill_at(&mut self, group: Pid, deadline: Instant) {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let line = format!("{} {}\n", group.as_raw_pid(), left.as_millis());
+        let at = monotonic_time() + deadline.saturating_duration_since(Instant::now());
+        let line = format!("{} {}\n", group.as_raw_pid(), at.as_millis());
         if let Some(pipe) = &mut self.0.stdin {
             // If the watchdog has been killed, this process still supervises the job.
             drop(pipe.write_all(line.as_bytes()).await);
@@ -80,8 +81,25 @@ pub(crate) fn run() -> ExitCode {
 }
 
 fn parse(line: &str) -> Option<(Pid, Instant)> {
-    let (group, left) = line.split_once(' ')?;
+    let (group, at) = line.split_once(' ')?;
     // The group 1 would stand for all processes.
     let group = Pid::from_raw(group.parse().ok().filter(|id| *id > 1)?)?;
-    Some((group, Instant::now().checked_add(Duration::from_millis(left.parse().ok()?))?))
+    let left = Duration::from_millis(at.parse().ok()?).saturating_sub(monotonic_time());
+    Some((group, Instant::now().checked_add(left)?))
+}
+
+/// Unlike an `Instant`, this can be passed to another process.
+fn monotonic_time() -> Duration {
+    clock_gettime(ClockId::Monotonic).try_into().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_that_is_read_late_is_due_at_once() {
+        let line = format!("7 {}", monotonic_time().as_millis());
+        assert!(parse(&line).unwrap().1 <= Instant::now());
+    }
 }

@@ -22,6 +22,11 @@ fn holder(cluster: &Cluster) -> Process {
     let holder =
         Process::start(&cluster.programs().kvctl, &line.map(str::to_owned), &log, Stdio::null());
     wait_for("the first job", || work.exists().then_some(()));
+    // After it has started the job, it does not sleep before it has told the watchdog.
+    let stat = format!("/proc/{}/stat", holder.pid().as_raw_pid());
+    wait_for("the holder to sleep", || {
+        fs::read_to_string(&stat).unwrap().contains(") S ").then_some(())
+    });
     holder
 }
 
