@@ -324,6 +324,10 @@ fn truncate(escaped: String, bytes: usize) -> String {
     format!("{cut}… ({bytes} bytes)")
 }
 
+pub(crate) fn join_ids(ids: &[u64]) -> String {
+    Vec::from_iter(ids.iter().map(u64::to_string)).join(", ")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,7 +2,7 @@
 
 use kv_types::*;
 
-use super::{bytes, key_value, node, status};
+use super::{access, backups, bytes, key_value, node, space, status};
 
 pub(super) fn responses() -> Vec<(&'static str, Result<Response, Fault>)> {
     vec![

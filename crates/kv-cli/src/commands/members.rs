@@ -13,13 +13,11 @@ use kv_types::{
     units::host_of,
 };
 
-use super::{
-    client, overview::join_ids, protection::has_open_peer_port, reported, shrink::shrink, takeover,
-};
+use super::{client, protection::has_open_peer_port, reported, shrink::shrink, takeover};
 use crate::args::{Addresses, Format, Global, Member, Members};
 use crate::ask::confirm_change;
 use crate::failure::Failure;
-use crate::output::{Output, escape, narrate};
+use crate::output::{Output, escape, join_ids, narrate};
 use crate::progress::{Progress, waiting};
 
 /// The retry interval while a learner catches up.

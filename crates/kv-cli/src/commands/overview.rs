@@ -13,7 +13,7 @@ use kv_types::{
 use super::standbys::Lags;
 use super::upgrade::{levels, release};
 use crate::failure::Failure;
-use crate::output::{Emphasis, Output, escape};
+use crate::output::{Emphasis, Output, escape, join_ids};
 
 /// The hint for a node that redacts its status.
 pub(super) const NEEDS_OPERATE: &str =
@@ -298,10 +298,6 @@ fn print_details(output: &mut Output, status: &ClusterStatus) -> Result<(), Fail
         }
     }
     Ok(())
-}
-
-pub(super) fn join_ids(ids: &[u64]) -> String {
-    Vec::from_iter(ids.iter().map(u64::to_string)).join(", ")
 }
 
 /// Formats the number of connected peers and of all peers, or `-` if the node does not disclose them.

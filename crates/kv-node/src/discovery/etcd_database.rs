@@ -15,7 +15,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     initial_members,
-    message::{EtcdDatabase, Reply, Response, View, already_bootstrapped},
+    message::{EtcdDatabase, Reply, View},
+    response::{Response, already_bootstrapped},
 };
 
 /// The time for which a majority waits for the other founders, one of which may reveal a mistake with its database.

@@ -12,6 +12,7 @@ mod initial_members;
 pub(crate) mod message;
 #[cfg(test)]
 mod model;
+mod response;
 mod rounds;
 mod succession;
 pub(crate) mod token_guard;
@@ -48,7 +49,8 @@ use self::message::QUERY_BYTES_MAX;
 pub use self::{
     admission::changes_for,
     etcd_database::EtcdSource,
-    message::{Application, EtcdDatabase, Query, Reply, Response, View},
+    message::{Application, EtcdDatabase, Query, Reply, View},
+    response::Response,
     rounds::{Discovery, Step},
 };
 use kv_config::members::{AfterRemoval, ClusterState, MembersConfig};

@@ -9,7 +9,8 @@ use raft_core::{Membership, NodeChange, NodeId};
 
 use super::{
     admission::changes_for,
-    message::{Application, Query, Reply, Response, View},
+    message::{Application, Query, Reply, View},
+    response::Response,
     rounds::{Discovery, Step},
 };
 

@@ -25,9 +25,8 @@ use super::{
     admission::predecessors,
     etcd_database::MISSING,
     initial_members,
-    message::{
-        Application, EtcdDatabase, Query, Reply, Response, View, already_bootstrapped, token_digest,
-    },
+    message::{Application, EtcdDatabase, Query, Reply, View, token_digest},
+    response::{Response, already_bootstrapped},
     succession::Succession,
 };
 

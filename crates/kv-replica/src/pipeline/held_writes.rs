@@ -21,7 +21,7 @@ const RECHECK: Duration = Duration::from_millis(10);
 const BATCHES_MAX: usize = 16_384;
 const BYTES_MAX: usize = 64 << 20;
 
-/// The waiting batches, in order of arrival.
+/// The waiting batches, in order of arrival, except that those without the time to commit go last.
 ///
 /// The methods take `is_reclaiming`, which returns whether a compaction may still free space.
 #[derive(Debug)]

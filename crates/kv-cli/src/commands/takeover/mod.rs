@@ -13,11 +13,11 @@ use kv_types::{
 };
 
 pub(super) use self::{lost_writes::lost_writes, rejoin::rejoin};
-use super::{builder, overview::join_ids};
+use super::builder;
 use crate::args::Global;
 use crate::ask::confirm_change;
 use crate::failure::Failure;
-use crate::output::{Print as _, escape, narrate};
+use crate::output::{Print as _, escape, join_ids, narrate};
 use crate::progress::waiting;
 use crate::time::format_time;
 

@@ -14,7 +14,7 @@ use crate::args::Global;
 use crate::failure::Failure;
 use crate::output::{escape, narrate};
 use crate::progress::waiting;
-use crate::{ask::confirm_change, commands::overview::join_ids};
+use crate::{ask::confirm_change, output::join_ids};
 
 const POLL: Duration = Duration::from_millis(200);
 
