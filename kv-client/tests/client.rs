@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::fake::{Act, Fake};
+use crate::fake::{Act, Fake, node_id};
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
@@ -14,7 +14,6 @@ use kv_client::{
     Revision, prefix,
 };
 use kv_types::{Fault, Request};
-use raft_core::NodeId;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -29,7 +28,7 @@ pub(crate) async fn client(fake: &Fake, nodes: &[u64]) -> Client {
 }
 
 fn no_leader(node: u64) -> Act {
-    Act::Fail(Fault::NoLeader { node: NodeId::new(node).unwrap() })
+    Act::Fail(Fault::NoLeader { node: node_id(node) })
 }
 
 fn failure<T: std::fmt::Debug>(result: Result<T>) -> Error {
@@ -81,7 +80,7 @@ async fn retried_write_is_applied_once() -> Result<()> {
     fake.script(
         2,
         [Act::ApplyAndFail(Fault::OutcomeUnknown {
-            node: NodeId::new(2).unwrap(),
+            node: node_id(2),
             reason: "leader changed".into(),
         })],
     );
@@ -105,8 +104,8 @@ async fn follows_and_remembers_leader_hint() -> Result<()> {
     fake.script(
         1,
         [Act::Fail(Fault::NotLeader {
-            node: NodeId::new(1).unwrap(),
-            hint: Some(NodeId::new(3).unwrap()),
+            node: node_id(1),
+            hint: Some(node_id(3)),
             hint_addr: Some(fake.address(3)),
         })],
     );
@@ -125,11 +124,7 @@ async fn redirect_loop_backs_off() {
     let kv = client(&fake, &[1, 2]).await;
     for (node, other) in [(1, 2), (2, 1)] {
         let hint_addr = Some(fake.address(other));
-        let error = Fault::NotLeader {
-            node: NodeId::new(node).unwrap(),
-            hint: Some(NodeId::new(other).unwrap()),
-            hint_addr,
-        };
+        let error = Fault::NotLeader { node: node_id(node), hint: Some(node_id(other)), hint_addr };
         fake.always(node, Some(Act::Fail(error)));
     }
     // Use a read, which needs no session registration.
@@ -245,7 +240,7 @@ async fn unreachable_cluster_fails_without_effect() {
 #[tokio::test(start_paused = true)]
 async fn honours_retry_after() -> Result<()> {
     let fake = Fake::new(1);
-    let overloaded = Fault::Overloaded { node: NodeId::new(1).unwrap(), retry_after_ms: 200 };
+    let overloaded = Fault::Overloaded { node: node_id(1), retry_after_ms: 200 };
     fake.script(1, [Act::Fail(overloaded.clone())]);
     let kv = client(&fake, &[1]).await;
     let start = Instant::now();
@@ -303,11 +298,8 @@ async fn refused_member_change_keeps_its_reason() {
     let fake = Fake::new(2);
     let kv = client(&fake, &[1, 2]).await;
     let reason = "learner 3 is still catching up".to_owned();
-    let refused = Fault::ChangeRefused {
-        node: NodeId::new(2).unwrap(),
-        reason: reason.clone().into(),
-        retry_after_ms: 0,
-    };
+    let refused =
+        Fault::ChangeRefused { node: node_id(2), reason: reason.clone().into(), retry_after_ms: 0 };
     fake.script(1, [Act::Cut]);
     fake.always(2, Some(Act::Fail(refused)));
     let error = kv.cluster().promote(3).await.unwrap_err();
@@ -338,13 +330,13 @@ async fn storage_error_fails_over_reads_and_leaves_writes_unknown() -> Result<()
     let storage = |node| Act::Fail(Fault::Storage { node, reason: "sync failed".into() });
     let kv = client(&fake, &[1, 2]).await;
     kv.put("key", "value").await?;
-    fake.always(1, Some(storage(NodeId::new(1).unwrap())));
+    fake.always(1, Some(storage(node_id(1))));
     assert!(kv.get("key").await?.is_some(), "node 2 has it");
-    fake.always(2, Some(storage(NodeId::new(2).unwrap())));
+    fake.always(2, Some(storage(node_id(2))));
     let error = failure(kv.put("key", "2").await);
     assert_eq!(error.effect(), Effect::Unknown);
     for node in [1, 2] {
-        fake.script(node, [storage(NodeId::new(node).unwrap())]);
+        fake.script(node, [storage(node_id(node))]);
         fake.always(node, Some(Act::Never));
     }
     assert_eq!(failure(kv.get("key").await).kind(), ErrorKind::Storage, "not the last timeout");
@@ -381,8 +373,8 @@ async fn single_endpoint_gets_all_requests() -> Result<()> {
     fake.script(
         3,
         [Act::Fail(Fault::NotLeader {
-            node: NodeId::new(3).unwrap(),
-            hint: Some(NodeId::new(1).unwrap()),
+            node: node_id(3),
+            hint: Some(node_id(1)),
             hint_addr: Some(fake.address(1)),
         })],
     );
@@ -586,8 +578,7 @@ async fn session_read_requires_last_seen_revision() -> Result<()> {
 async fn too_stale_read_tries_each_node_once() {
     let fake = Fake::new(3);
     for node in 1..=3 {
-        let error =
-            Fault::TooStale { node: NodeId::new(node).unwrap(), age_ms: 900, max_age_ms: 100 };
+        let error = Fault::TooStale { node: node_id(node), age_ms: 900, max_age_ms: 100 };
         fake.always(node, Some(Act::Fail(error)));
     }
     let kv = client(&fake, &[1, 2, 3]).await;
@@ -600,7 +591,7 @@ async fn too_stale_read_tries_each_node_once() {
 #[tokio::test(start_paused = true)]
 async fn read_that_a_node_has_held_in_vain_moves_on() {
     let fake = Fake::new(3);
-    fake.always(1, Some(Act::Fail(Fault::Timeout { node: NodeId::new(1).unwrap() })));
+    fake.always(1, Some(Act::Fail(Fault::Timeout { node: node_id(1) })));
     assert_eq!(client(&fake, &[1, 2, 3]).await.get("key").await, Ok(None));
     assert_eq!(fake.contacted(), [1, 2]);
 }

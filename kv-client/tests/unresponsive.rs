@@ -10,12 +10,11 @@ use kv_client::{
 };
 use kv_testbed::until;
 use kv_types::{Fault, Limit, LimitChange, Resource, Subject};
-use raft_core::NodeId;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use crate::client::{builder, client};
-use crate::fake::{Act, Fake};
+use crate::fake::{Act, Fake, node_id};
 
 #[tokio::test(start_paused = true)]
 async fn fails_over_from_frozen_leader() -> Result<()> {
@@ -187,7 +186,7 @@ fn success_of_an_overtaken_attempt_is_returned() {
 
 fn response_lost() -> Act {
     let reason = "what was there before is compacted".to_owned();
-    Act::Fail(Fault::ResponseLost { node: NodeId::new(3).unwrap(), revision: Revision(7), reason })
+    Act::Fail(Fault::ResponseLost { node: node_id(3), revision: Revision(7), reason })
 }
 
 /// Makes a write that is overtaken at nodes 1 and 2. Those act once node 3 has responded with `last`, as all do from then on.

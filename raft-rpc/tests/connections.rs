@@ -204,10 +204,7 @@ fn timed(number: u32) -> Vec<TimedRequest> {
 fn overloaded(request: &NativeRequest) -> Option<NativeResponse> {
     let NativeRequest::Execute { batch } = request else { return None };
     Some(NativeResponse::Execute(vec![
-        Err(Fault::Overloaded {
-            node: NodeId::new(1).unwrap(),
-            retry_after_ms: 5
-        });
+        Err(Fault::Overloaded { node: node(1), retry_after_ms: 5 });
         batch.len()
     ]))
 }

@@ -3,8 +3,6 @@
 //! Part of [`Cluster`]. A call returns when the change is complete. Changes are idempotent, so the client retries them
 //! until its deadline, and callers may too.
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "any other response is a bug in the node")]
-
 use std::time::Duration;
 
 use kv_types::{MemberChange, MemberStatus, Revision, calls};

@@ -6,8 +6,6 @@
 //! Invariant: a lease counts as lost here before it can expire in the cluster. Its TTL is counted from when the last
 //! successful renewal was sent, and each waiter has its own timer, which does not depend on responses.
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "any other response is a bug in the node")]
-
 use std::collections::BTreeMap;
 use std::future::IntoFuture;
 use std::sync::{Arc, Weak};

@@ -16,11 +16,10 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use kv_types::Revision;
 use kv_types::{
     AdminRequest, AdminResponse, BackupRequest, CLIENT_FRAME_BYTES, Fault, Growing, KeyValue,
     LoggedIn, Login, ManageRequest, ManageResponse, MemberChange, MemberStatus, NodeDescription,
-    NodeStatus, OLDEST_VERSION, Outcome, Projection, Request, Response, Role, SessionTag,
+    NodeStatus, OLDEST_VERSION, Outcome, Projection, Request, Response, Revision, Role, SessionTag,
     StorageState, TimedRequest, WatchRequest, WriteOperation, WriteRequest, ttl::Ttls,
 };
 use parking_lot::Mutex;
@@ -400,7 +399,7 @@ impl Fake {
             return;
         }
         let cut = node.cut.notified();
-        let node_id = NodeId::new(id).expect("ids begin at 1");
+        let node_id = node_id(id);
         let Program { release, versions } = node.program.lock().clone();
         let (cluster, storages) = *self.cluster.identity.lock();
         let storage = StorageId(storages + u128::from(id));
@@ -523,7 +522,7 @@ impl Native for Handler {
             return Ok(ManageResponse::AccessDigest(self.id));
         }
         let (reason, advice) = (NEEDS_REAL_NODE.to_owned(), String::new());
-        Err(Fault::Unsupported { node: NodeId::new(self.id).unwrap(), reason, advice })
+        Err(Fault::Unsupported { node: node_id(self.id), reason, advice })
     }
 
     async fn execute_with_ttls(
@@ -555,7 +554,7 @@ impl Handler {
 
     async fn handle(&self, request: TimedRequest) -> Result<Response, Fault> {
         if let Request::Admin(AdminRequest::Inspect { .. }) = request.request {
-            return Err(Fault::Timeout { node: NodeId::new(self.id).unwrap() });
+            return Err(Fault::Timeout { node: node_id(self.id) });
         }
         let node = self.fake.node(self.id);
         self.fake.cluster.seen.lock().push(Seen { node: self.id, request: request.clone() });
@@ -614,20 +613,18 @@ impl Handler {
         let cluster = &self.fake.cluster;
         let mut store = cluster.store.lock();
         match request {
-            Request::Write(write) => {
-                store.write(write, NodeId::new(self.id).unwrap(), cluster.value_limit)
-            }
+            Request::Write(write) => store.write(write, node_id(self.id), cluster.value_limit),
             Request::Get(get) => {
-                let revision = store
-                    .read_revision(get.revision.map(|it| it.0), NodeId::new(self.id).unwrap())?;
+                let revision =
+                    store.read_revision(get.revision.map(|it| it.0), node_id(self.id))?;
                 Ok(Response::Value {
                     revision: store.revision,
                     found: store.get(&get.key, revision),
                 })
             }
             Request::Range(range) => {
-                let revision = store
-                    .read_revision(range.revision.map(|it| it.0), NodeId::new(self.id).unwrap())?;
+                let revision =
+                    store.read_revision(range.revision.map(|it| it.0), node_id(self.id))?;
                 let mut items = store.range(&range.range, revision);
                 if range.projection == Projection::Count {
                     return Ok(Response::Count { revision, count: items.len() as u64 });
@@ -655,4 +652,8 @@ impl Handler {
             Request::Watch(_) => unreachable!("{NEEDS_REAL_NODE}"),
         }
     }
+}
+
+pub(crate) fn node_id(id: u64) -> NodeId {
+    NodeId::new(id).expect("ids begin at 1")
 }

@@ -151,9 +151,8 @@ impl Caller {
             return self.enqueue_with(name, lease, value).await;
         }
         let grant = WriteOperation::GrantLease { ttl_ms: DEFAULT_TTL_MS };
-        let lease = match self.write_with_revision(grant).await?.2 {
-            Response::Lease { lease, .. } => lease,
-            _ => return Err(mismatch()),
+        let Response::Lease { lease, .. } = self.write_with_revision(grant).await?.2 else {
+            return Err(mismatch());
         };
         let caller = self.continued();
         let enqueued = caller.enqueue_with(name, signed(lease.0), value).await;
