@@ -95,8 +95,11 @@ mod tests {
     fn errors_name_the_cause() {
         assert!(duration("300").unwrap_err().ends_with("write 300ms, 300s, 300h or 300d"));
         assert!(duration("0").unwrap_err().starts_with("missing unit"));
+        for text in ["5M", "1H30M"] {
+            assert!(duration(text).unwrap_err().starts_with("ambiguous unit `M`"), "{text:?}");
+        }
         let malformed = ["", " ", "ms", ".s", "-1s", "1s ago", "1.2.3s", "1s!", "1 fortnight"];
-        let ambiguous = ["1m30", "5M", "1H30M", "1,000ms", "1 30m", "1:30", "24:00:00"];
+        let ambiguous = ["1m30", "1,000ms", "1 30m", "1:30", "24:00:00"];
         let too_long = ["999999999999999999h", "18446744073709551615s 1000ms"];
         for text in [&malformed[..], &ambiguous, &too_long].concat() {
             assert!(duration(text).unwrap_err().starts_with("invalid duration"), "{text:?}");
