@@ -51,7 +51,7 @@ pub enum ReadRequest {
     Listing(Listing),
 }
 
-/// The request for a [`Listed`](kv_types::Listed).
+/// The request for a [`Listed`].
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum Listing {
     /// Whether a lease exists.
