@@ -25,7 +25,7 @@ use crate::options::Options;
 use crate::store::background::flush::layout;
 use crate::store::copy::files::link_or_copy;
 
-/// The result of [`Store::salvage`].
+/// The result of [`Store::salvage`](crate::Store::salvage).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Salvaged {
