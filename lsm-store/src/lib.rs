@@ -37,7 +37,7 @@ mod wal;
 #[doc(inline)]
 pub use lsm_table::{checksum, error, rng, vfs};
 
-pub use db::Db;
+pub use db::{Batch, Db, Snapshot, Tree};
 #[doc(inline)]
 pub use events::Replaced;
 pub use histogram::Distribution;
@@ -53,10 +53,10 @@ pub use options::{
     Compression, Executor, Keep, LEVELS, Mode, Options, PartitionOptions, Separation,
 };
 pub use store::{
-    BlobMetrics, Checkpoint, Damage, Entries, IncomingSnapshot, Iter, IterOptions, LazyIter,
-    LazyValue, LevelMetrics, Metrics, PartitionMetrics, Pressure, Range, RangeDigest, Run,
-    Salvaged, ScrubProgress, Size, SnapshotTable, StagedSnapshot, Store, VerifyReport, Versions,
-    View, WaitMetrics, Wanted, Work,
+    BlobMetrics, Checkpoint, Damage, IncomingSnapshot, Iter, IterOptions, LazyIter, LazyValue,
+    LevelMetrics, Metrics, PartitionMetrics, Pressure, Range, RangeDigest, Run, Salvaged,
+    ScrubProgress, Size, SnapshotTable, StagedSnapshot, Store, VerifyReport, Versions, View,
+    WaitMetrics, Wanted, Work,
 };
 pub use store::{VersionSize, VersionSizes, is_in_memory};
 pub use wal::{Durability, MAX_BATCH_BYTES, SequenceNumbers, WalMetrics, WriteBatch};

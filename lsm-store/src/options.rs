@@ -88,7 +88,7 @@ pub enum Compression {
 /// The options of a store. [`Options::new`] returns defaults for a machine with 2 cores and 1–4 GiB of memory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// The partitions, in id order. They are fixed when the store is created.
+    /// The partitions, in id order. Later opens may add partitions at the end, but not remove or change any.
     pub partitions: Vec<PartitionOptions>,
     /// The source of durability.
     pub mode: Mode,

@@ -44,7 +44,7 @@ impl fmt::Display for SequenceNumber {
 pub struct PartitionId(pub u8);
 
 impl PartitionId {
-    /// The first partition, which is the only one of `Store::open_default`.
+    /// The first partition, which holds the default tree of a `Db`.
     pub const DEFAULT: Self = Self(0);
 }
 

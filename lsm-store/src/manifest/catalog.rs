@@ -75,7 +75,9 @@ impl Catalog {
             return Ok((Contents::unwritten(state, Formats::OLDEST), listing));
         };
         let path = manifest_path(dir, number);
-        let contents = file::read_contents(vfs, &path, options.store_id, number)?;
+        let mut contents = file::read_contents(vfs, &path, options.store_id, number)?;
+        // New partitions must be in a manifest before the log or a table refers to them.
+        contents.is_settled &= !contents.state.add_partitions(&options.partitions);
         if let Some(mismatch) = contents.state.partition_mismatch(&options.partitions) {
             return Err(Error::InvalidArgument(format!("{}: {mismatch}", path.display())));
         }

@@ -278,6 +278,15 @@ impl ManifestState {
         self.index.l0_epochs.last_key_value().map_or(0, |(epoch, _)| *epoch) + 1
     }
 
+    /// Adds the partitions that `requested` has after the recorded ones. Returns whether there were any.
+    pub(crate) fn add_partitions(&mut self, requested: &[PartitionOptions]) -> bool {
+        let added = requested.strip_prefix(self.partitions.as_slice()).unwrap_or_default();
+        self.partitions.extend_from_slice(added);
+        self.sequences.resize(self.partitions.len(), 0);
+        self.floors.resize(self.partitions.len(), 0);
+        !added.is_empty()
+    }
+
     /// Describes the difference between the recorded and the requested partitions, if any.
     pub(crate) fn partition_mismatch(&self, requested: &[PartitionOptions]) -> Option<String> {
         let show = |partitions: &[PartitionOptions]| {

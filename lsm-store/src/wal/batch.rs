@@ -111,6 +111,24 @@ impl WriteBatch {
         self.bytes.len()
     }
 
+    /// Adds the operations of another batch.
+    pub(crate) fn append(&mut self, other: &Self) -> Result<()> {
+        check("batch", self.bytes.len() + other.bytes.len(), MAX_BATCH_BYTES)?;
+        self.bytes.extend_from_slice(&other.bytes);
+        self.operations += other.operations;
+        self.partitions |= other.partitions;
+        Ok(())
+    }
+
+    /// Returns the partition and the key of each put.
+    pub(crate) fn put_keys(&self) -> impl Iterator<Item = (PartitionId, &[u8])> {
+        let mut operations = self.operations();
+        (0..self.operations).filter_map(move |_| match operations.take() {
+            Ok((partition, Op::Put { key, .. })) => Some((partition, key)),
+            Ok(_) | Err(_) => None,
+        })
+    }
+
     /// Returns the partitions that the batch touches, in ascending order.
     pub(crate) fn partitions(&self) -> impl Iterator<Item = PartitionId> {
         bits(self.partitions)

@@ -2,23 +2,20 @@
 
 use std::{assert_matches, fs};
 
-use lsm_store::{Durability, Error, PartitionId, Store, WriteBatch};
+use lsm_store::{Db, Error};
 use tempfile::TempDir;
 
 #[test]
 fn log_that_is_lost_before_the_first_flush_is_missed() {
     for remove_directory in [true, false] {
         let dir = TempDir::new().unwrap();
-        let (store, mut batch) = (Store::open_default(dir.path()).unwrap(), WriteBatch::new());
-        batch.put(PartitionId::DEFAULT, b"apple", b"red").unwrap();
-        store.write(batch, Durability::Sync).unwrap();
-        drop(store);
+        Db::open(dir.path()).unwrap().put("apple", "red").unwrap();
         fs::remove_dir_all(dir.path().join("wal")).unwrap();
         if !remove_directory {
             fs::create_dir(dir.path().join("wal")).unwrap();
         }
         for _attempt in 0..2 {
-            let error = Store::open_default(dir.path()).unwrap_err();
+            let error = Db::open(dir.path()).unwrap_err();
             assert!(error.to_string().contains("the write-ahead log is missing"), "{error}");
         }
     }
@@ -26,5 +23,5 @@ fn log_that_is_lost_before_the_first_flush_is_missed() {
 
 #[test]
 fn empty_path_is_rejected() {
-    assert_matches!(Store::open_default(""), Err(Error::InvalidArgument(_)));
+    assert_matches!(Db::open(""), Err(Error::InvalidArgument(_)));
 }

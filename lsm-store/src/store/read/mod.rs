@@ -6,7 +6,6 @@
 //! `deleted` remembers runs of tombstones.
 
 pub(crate) mod deleted;
-pub(crate) mod entries;
 pub(crate) mod iter;
 pub(crate) mod lazy;
 pub(crate) mod range;

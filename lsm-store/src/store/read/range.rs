@@ -4,7 +4,7 @@ use std::fmt;
 use std::iter::FusedIterator;
 use std::ops::{Bound, RangeBounds};
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use lsm_table::error::Result;
 use lsm_table::types::PartitionId;
 
@@ -25,6 +25,8 @@ struct Scan {
     /// Each end has its own cursor, because reversing one takes a seek. Most scans create only one.
     front: Option<Iter>,
     back: Option<Iter>,
+    /// The number of leading bytes that are removed from each key.
+    prefix_len: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -42,18 +44,19 @@ impl View {
     ) -> Range {
         let copy = |key: &K| Bytes::copy_from_slice(key.as_ref());
         let remaining = (range.start_bound().map(copy), range.end_bound().map(copy));
-        Range(Some(Scan { view: self.clone(), partition, remaining, front: None, back: None }))
+        let view = self.clone();
+        Range(Some(Scan { view, partition, remaining, front: None, back: None, prefix_len: 0 }))
     }
 
     /// Returns the entries of a partition whose keys start with `prefix`.
     pub fn prefix(&self, partition: PartitionId, prefix: impl AsRef<[u8]>) -> Range {
         let prefix = prefix.as_ref();
-        self.range(partition, (Bound::Included(prefix.to_vec()), end_of(prefix)))
+        self.range(partition, (Bound::Included(prefix.to_vec()), end_of_prefix(prefix)))
     }
 }
 
 /// Returns the upper bound of the keys that start with `prefix`.
-fn end_of(prefix: &[u8]) -> Bound<Vec<u8>> {
+pub(crate) fn end_of_prefix(prefix: &[u8]) -> Bound<Vec<u8>> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
         if let Some(next) = last.checked_add(1) {
@@ -83,16 +86,22 @@ impl Scan {
         if !has_moved || !RangeBounds::<&[u8]>::contains(&bounds, &cursor.key()) {
             return Ok(None);
         }
-        let key = Bytes::copy_from_slice(cursor.key());
+        let mut key = Bytes::copy_from_slice(cursor.key());
         match end {
             End::Front => self.remaining.0 = Bound::Excluded(key.clone()),
             End::Back => self.remaining.1 = Bound::Excluded(key.clone()),
         }
+        key.advance(self.prefix_len);
         Ok(Some((key, cursor.value_bytes())))
     }
 }
 
 impl Range {
+    /// Removes a prefix that all keys of the range have.
+    pub(crate) fn without_prefix(self, prefix_len: usize) -> Self {
+        Self(self.0.map(|scan| Scan { prefix_len, ..scan }))
+    }
+
     fn pop(&mut self, end: End) -> Option<Result<(Bytes, Bytes)>> {
         let entry = self.0.as_mut()?.pop(end).transpose();
         if !matches!(entry, Some(Ok(_))) {

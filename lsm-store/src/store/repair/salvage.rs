@@ -116,7 +116,8 @@ fn read_manifest(
                 return Err(error);
             };
             let manifest = manifest_path(dir, number);
-            let state = file::read(&**vfs, &manifest, options.store_id, number)?;
+            let mut state = file::read(&**vfs, &manifest, options.store_id, number)?;
+            state.add_partitions(&options.partitions);
             if let Some(mismatch) = state.partition_mismatch(&options.partitions) {
                 let detail = format!("{}: {mismatch}", manifest.display());
                 return Err(Error::InvalidArgument(detail));

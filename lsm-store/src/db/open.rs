@@ -1,0 +1,66 @@
+//! Opens a [`Db`] with nothing but a path.
+
+use std::{path::Path, sync::Arc};
+
+use lsm_table::error::{IoContext as _, Result};
+use lsm_table::format_version::first_bytes;
+use lsm_table::types::PartitionId;
+use lsm_table::vfs::{RealVfs, Vfs};
+
+use super::{Db, TREES};
+use crate::manifest::catalog::random_id;
+use crate::manifest::current::{Listing, manifest_path};
+use crate::manifest::file::{FIRST_RECORD, Header};
+use crate::options::{Executor, Keep, Mode, Options, PartitionOptions};
+use crate::store::Store;
+
+impl Db {
+    /// Opens the database in `dir`, creating it if necessary. It has its own write-ahead log and background threads. Its default
+    /// tree is [`PartitionId::DEFAULT`] of its [store](Self::store).
+    ///
+    /// # Errors
+    /// As [`Store::open`]. A store that was created with other partitions is an `InvalidArgument`.
+    pub fn open(dir: impl AsRef<Path>) -> Result<Self> {
+        Self::open_with(dir, |_options| {})
+    }
+
+    /// Like [`open`](Self::open), but `configure` may first change the default options. They apply until the database is closed.
+    ///
+    /// ```
+    /// use lsm_store::Db;
+    ///
+    /// # let dir = tempfile::tempdir()?;
+    /// Db::open(&dir)?.put("apple", "red")?;
+    ///
+    /// let db = Db::open_with(&dir, |options| options.memtable_bytes = 4 << 20)?;
+    /// db.put("plum", "blue")?;
+    /// assert_eq!(db.iter().collect::<Result<Vec<_>, _>>()?.len(), 2);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub fn open_with(dir: impl AsRef<Path>, configure: impl FnOnce(&mut Options)) -> Result<Self> {
+        let (vfs, dir) = (RealVfs::new(), dir.as_ref());
+        let store_id = recorded_id(&vfs, dir)?.unwrap_or_else(random_id);
+        let partition =
+            |name: &str| PartitionOptions { name: name.to_owned(), keep: Keep::NewestOnly };
+        let mut options =
+            Options { mode: Mode::Wal, ..Options::new(store_id, vec![partition("default")]) };
+        configure(&mut options);
+        // It comes last, so that it can be added to a store that lacks it.
+        options.partitions.push(partition(TREES));
+        let store = Store::open(Arc::new(vfs), dir, options, Executor::Threads)?;
+        Ok(Self::new(store, PartitionId::DEFAULT))
+    }
+}
+
+/// Returns the id in the current manifest, or `None` if there is no store yet.
+fn recorded_id(vfs: &dyn Vfs, dir: &Path) -> Result<Option<u128>> {
+    if !vfs.exists(dir).context("look for", dir)? {
+        return Ok(None);
+    }
+    let Some((_iteration, number)) = Listing::read(vfs, dir)?.current() else { return Ok(None) };
+    let path = manifest_path(dir, number);
+    Ok(Some(Header::read(&first_bytes(vfs, &path, FIRST_RECORD)?, &path)?.store_id))
+}
