@@ -193,7 +193,7 @@ impl ClientBuilder {
     /// ```
     /// # kv_server::testing::run_on(1, async |cluster| {
     /// # let endpoints = cluster.endpoints();
-    /// use kv_client::{Client, Secret};
+    /// use kv_client::{Client, admin::Secret};
     ///
     /// // The nodes are only reachable through a VPN.
     /// let kv = Client::builder().endpoints(endpoints).allow_plaintext_secrets(true).connect().await?;
@@ -206,6 +206,7 @@ impl ClientBuilder {
     }
 
     /// Names `kvctl` instead of this library in messages about releases. For [tools](crate::tools).
+    #[cfg(feature = "tools")]
     pub fn for_kvctl(mut self) -> Self {
         self.program = "kvctl";
         self

@@ -4,7 +4,7 @@
 //! Connections are closed when the last clone is dropped. Every request passes through `write_fenced`, `read`, `changes` or
 //! `administer`, which apply the client's `scope`.
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "any other response is a bug in the node")]
+#![expect(clippy::wildcard_enum_match_arm, reason = "only ranges can fall back on held history")]
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use kv_types::calls::{Call, ManageCall, UnexpectedResponse};
 use kv_types::{
     AdminRequest, BackupRequest, KeyRange, LeaseId, Request, Response, Revision, WatchRequest,
-    WriteOperation, calls, ttl::Ttls,
+    WriteOperation, ttl::Ttls,
 };
 use tokio::task::yield_now;
 use tokio::time::Instant;
@@ -203,12 +203,11 @@ impl Client {
     /// * Locks and elections are per scope. Their keys are under the prefix, so permissions on the prefix suffice.
     /// * Revisions, lease ids and [`cluster`](Self::cluster) are shared by all scopes. Error messages show full keys, and the
     ///   limit on the length of a key includes the prefix.
-    /// * Calls that could affect other keys fail with [`BadInput`](ErrorKind::BadInput): [`compact`](Self::compact),
-    ///   [`raise_revision`](Self::raise_revision), [`record_backup`](Self::record_backup), changes to
-    ///   [users and roles](Self::access), and [`revoke_lease`](Self::revoke_lease).
+    /// * Calls that could affect other keys fail with [`BadInput`](ErrorKind::BadInput): [`compact`](Cluster::compact),
+    ///   changes to [users and roles](Self::access), and [`revoke_lease`](Self::revoke_lease).
     ///   [`Lease::revoke`](crate::Lease::revoke) works.
     ///
-    /// The client enforces the scope. To have the cluster enforce it too, restrict the user's [permissions](crate::Access).
+    /// The client enforces the scope. To have the cluster enforce it too, restrict the user's [permissions](crate::admin::Access).
     #[must_use]
     #[doc(alias("namespace", "with_prefix"))]
     pub fn scoped(&self, prefix: impl IntoBytes) -> Self {
@@ -228,6 +227,7 @@ impl Client {
     /// Returns a client whose ranges and polls also see the compacted history that backups hold.
     /// For [tools](crate::tools).
     #[must_use]
+    #[cfg(feature = "tools")]
     pub fn with_held_history(&self) -> Self {
         Self { reads_held: true, ..self.unscoped() }
     }
@@ -376,60 +376,6 @@ impl Client {
         Txn::new(self.clone())
     }
 
-    /// Discards history older than a revision. Returns the oldest revision that can still be read.
-    ///
-    /// ```
-    /// # kv_server::testing::run(async |kv| {
-    /// use kv_client::ErrorKind;
-    ///
-    /// let old = kv.put("mode", "on").await?;
-    /// let new = kv.put("mode", "off").await?;
-    /// assert_eq!(kv.compact(new.revision).await?, new.revision);
-    /// let error = kv.get("mode").at(old.revision).await.expect_err("it was compacted");
-    /// assert_eq!(error.kind(), ErrorKind::Compacted);
-    /// assert_eq!(error.oldest_revision(), Some(new.revision));
-    /// # Ok(()) });
-    /// ```
-    ///
-    /// # Errors
-    /// [`FutureRevision`](crate::ErrorKind::FutureRevision); or any write error.
-    pub async fn compact(&self, revision: Revision) -> Result<Revision> {
-        self.call(calls::compact(revision)).await
-    }
-
-    /// Raises the revision of an empty store and discards its history, so that the data of another store can be
-    /// restored into it: revisions of the other store are then reported as compacted. Returns the revision.
-    ///
-    /// ```
-    /// # kv_server::testing::run(async |kv| {
-    /// use kv_client::ErrorKind;
-    ///
-    /// let last = kv_client::Revision(812); // The highest revision that the other store may have used.
-    /// kv.raise_revision(last + 1).await?;
-    /// kv.put("mode", "on").await?;
-    /// let error = kv.get("mode").at(last).await.expect_err("it was another store's");
-    /// assert_eq!(error.kind(), ErrorKind::Compacted);
-    /// # Ok(()) });
-    /// ```
-    ///
-    /// # Errors
-    /// [`Refused`](crate::ErrorKind::Refused) if the store has keys, or is already at this revision or a later one;
-    /// [`BadInput`](crate::ErrorKind::BadInput) if the revision is too high; or any write error.
-    pub async fn raise_revision(&self, revision: Revision) -> Result<Revision> {
-        match self.write(WriteOperation::RaiseRevision { revision }, None).await? {
-            Response::Written { revision, .. } => Ok(revision),
-            Response::Refused { revision: current, .. } => Err(Error::new(
-                ErrorKind::Refused,
-                Effect::None,
-                format!(
-                    "cannot raise the revision to {revision}: the store has keys, or is already at revision {current}"
-                ),
-                "restore into an empty store",
-            )),
-            _ => Err(mismatch(Effect::Unknown)),
-        }
-    }
-
     /// Returns a handle to the cluster's members, leader and status.
     ///
     /// ```
@@ -447,7 +393,8 @@ impl Client {
     ///
     /// # Errors
     /// The request fails, or the user lacks the permission.
-    pub async fn call<T>(&self, Call { request, decoder }: Call<T>) -> Result<T> {
+    #[cfg_attr(feature = "tools", visibility::make(pub))]
+    pub(crate) async fn call<T>(&self, Call { request, decoder }: Call<T>) -> Result<T> {
         let is_read = matches!(request, Request::Get(_) | Request::Range(_) | Request::Watch(_));
         let effect = if is_read { Effect::None } else { Effect::Unknown };
         decoder.decode(self.execute(request).await?).map_err(|UnexpectedResponse| mismatch(effect))
@@ -457,7 +404,8 @@ impl Client {
     ///
     /// # Errors
     /// The request fails, or the user lacks the permission.
-    pub fn execute(&self, request: Request) -> BoxFuture<'_, Result<Response>> {
+    #[cfg_attr(feature = "tools", visibility::make(pub))]
+    pub(crate) fn execute(&self, request: Request) -> BoxFuture<'_, Result<Response>> {
         match request {
             Request::Write(write) => Box::pin(self.write(write.operation, None)),
             Request::Get(_) | Request::Range(_) => Box::pin(self.send_read(request, None)),
@@ -613,7 +561,8 @@ impl Client {
     ///
     /// # Errors
     /// The request fails, or the user lacks the permission.
-    pub async fn manage<T>(&self, call: ManageCall<T>) -> Result<T> {
+    #[cfg_attr(feature = "tools", visibility::make(pub))]
+    pub(crate) async fn manage<T>(&self, call: ManageCall<T>) -> Result<T> {
         let response = retry::manage(&self.inner.directory, call.request, self.deadline(None)?);
         call.decoder.decode(response.await?).map_err(|UnexpectedResponse| mismatch(Effect::None))
     }
@@ -624,7 +573,8 @@ impl Client {
     }
 
     /// Returns the endpoints, and what is known about them. For [tools](crate::tools).
-    pub fn directory(&self) -> &Directory {
+    #[cfg_attr(feature = "tools", visibility::make(pub))]
+    pub(crate) fn directory(&self) -> &Directory {
         &self.inner.directory
     }
 

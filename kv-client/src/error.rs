@@ -268,7 +268,7 @@ impl Error {
     }
 
     /// Returns the oldest revision that can still be read, if the requested one was [compacted](ErrorKind::Compacted).
-    /// [Example](crate::Client::compact)
+    /// [Example](crate::admin::Cluster::compact)
     #[must_use]
     pub fn oldest_revision(&self) -> Option<Revision> {
         self.inner.oldest_revision
@@ -300,7 +300,14 @@ impl Error {
         &self.inner.hint
     }
 
-    /// Creates an error. For [tools](crate::tools).
+    /// Creates an error, for example to abort a [transaction](crate::Client::transact), or to test how a program handles it.
+    ///
+    /// ```
+    /// use kv_client::{Effect, Error, ErrorKind};
+    ///
+    /// let error = Error::new(ErrorKind::Timeout, Effect::None, "no response", "try again");
+    /// assert_eq!(error.with_hint("call the operator").hint(), "call the operator");
+    /// ```
     pub fn new(
         kind: ErrorKind,
         effect: Effect,
@@ -320,7 +327,7 @@ impl Error {
         }
     }
 
-    /// Replaces the hint with one that fits the caller. For [tools](crate::tools).
+    /// Replaces the hint with one that fits the caller. [Example](Self::new)
     pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.inner.hint = hint.into();
         self

@@ -94,7 +94,7 @@
 //! # History
 //!
 //! Every write increases the revision of the store, and older revisions can still be read: all those of the last hour, and the
-//! last 100,000 in any case, unless [`Client::compact`] has discarded them.
+//! last 100,000 in any case, unless a [compaction](admin::Cluster::compact) has discarded them.
 //!
 //! ```
 //! # kv_server::testing::run(async |kv| {
@@ -284,6 +284,10 @@
 //! # Ok(()) }));
 //! ```
 //!
+//! # Administration
+//!
+//! The module [`admin`] has the cluster's status, its members and its users. An application needs none of it.
+//!
 //! # Testing your program
 //!
 //! The crate `kv-server` has a test cluster, with the feature `testing`. All examples here run on it.
@@ -296,14 +300,23 @@
 //! });
 //! ```
 
+#![cfg_attr(
+    not(feature = "tools"),
+    expect(
+        dead_code,
+        unreachable_pub,
+        reason = "some parts are only used by, or exported to, the tools"
+    )
+)]
+
 #[cfg(all(doctest, feature = "typed"))]
 #[doc = include_str!("../README.md")]
 mod readme {}
 
 // Start reading at `client`. A call becomes a future in `kv/operation`, and `net` takes it from there: `retry` makes the attempts,
 // `endpoints` routes each, and `connection` sends them in batches. `session` makes writes exactly-once. `coordination`, `admin`,
-// `typed` and `import` build on those.
-mod admin;
+// `typed` and `tools` build on those.
+pub mod admin;
 mod blocking;
 mod builder;
 mod client;
@@ -316,17 +329,13 @@ mod fake;
 #[cfg(test)]
 #[path = "../tests/fake/status.rs"]
 mod fake_status;
-mod import;
 mod kv;
 mod net;
+#[cfg(feature = "tools")]
+pub mod tools;
 #[cfg(feature = "typed")]
 pub mod typed;
 
-pub use admin::access::Access;
-pub use admin::cluster::{Cluster, ClusterStatus, NodeReport};
-pub use admin::join::join_command;
-pub use admin::members::{Members, NewMember};
-pub use admin::upgrade::LevelBlocker;
 pub use blocking::BlockingClient;
 pub use builder::{ClientBuilder, DEFAULT_TIMEOUT};
 pub use client::Client;
@@ -404,30 +413,6 @@ pub use kv_types::{Compare, Relation};
 #[doc(inline)]
 pub use kv_types::LeaseStatus;
 
-/// Users, roles and permissions, as listed by [`Access::report`].
-///
-/// [Example](Credentials)
-///
-#[doc(inline)]
-pub use kv_types::{AccessReport, Permission, RoleReport, Secret, UserReport};
-
-/// The status of a node, as it reports it; part of [`ClusterStatus`].
-///
-/// ```
-/// # kv_server::testing::run(async |kv| {
-/// use kv_client::{Role, StorageState};
-///
-/// let status = kv.cluster().status().await?;
-/// let node = status.nodes[0].status.as_ref().map_err(String::as_str)?;
-/// assert_eq!((node.id, node.role, node.storage), (1, Role::Leader, StorageState::Ok));
-/// assert!(node.members[0].voter);
-/// assert!(node.peers.is_empty(), "there is no other node");
-/// # Ok(()) });
-/// ```
-///
-#[doc(inline)]
-pub use kv_types::{MemberStatus, NodeStatus, PeerStatus, Role, StorageState};
-
 /// Connections to a cluster with TLS, given to [`ClientBuilder::connector`].
 ///
 /// ```no_run
@@ -447,34 +432,3 @@ pub use kv_net::tls;
 ///
 #[doc(inline)]
 pub use kv_net::{Connector, Io, TcpConnector};
-
-/// The building blocks of `kvctl`, the backup and the migration from etcd. An application needs none of them.
-///
-/// These items, and the methods that link here, follow the protocol closely, and change with it from release to release.
-pub mod tools {
-    pub use crate::{
-        admin::{
-            clocks::{VoterClocks, own_summary},
-            cluster::from_statuses,
-            health::Contact,
-            lost_writes::witnesses,
-            takeover::Takeovers,
-            upgrade::first_release,
-        },
-        coordination::lock_kind::{Kind, native_lock_of, queues},
-        environment::{DEFAULT_ENDPOINTS, TOKEN, TlsFiles, read_password},
-        error::{LOGIN_HINT, bytes_text},
-        import::{Copy, HOLD_TTL, ImportError, import_once},
-        kv::{
-            history::{Point, system_time},
-            keys::value_too_large,
-            many::read_together,
-            transaction::as_sent,
-            ttl::LeaseHistory,
-        },
-        net::{
-            endpoints::Directory,
-            transport::{Dialer, Transport, secret_withheld},
-        },
-    };
-}

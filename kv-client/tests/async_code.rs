@@ -149,7 +149,7 @@ fn transaction_starts_over_after_a_compaction() {
         let other = kv.clone();
         let read = kv.transact(async move |attempt| {
             if attempt.revision() == Revision(2) {
-                other.compact(other.put("key", "new").await?.revision).await?;
+                other.cluster().compact(other.put("key", "new").await?.revision).await?;
             }
             attempt.get("key").await
         });

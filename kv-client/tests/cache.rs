@@ -10,7 +10,9 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kv_client::typed::{Cache, Codec, Json, Snapshot};
 use kv_client::{
-    Connector, Credentials, Error, ErrorKind, Io, Permission, Revision, Secret, prefix,
+    Connector, Credentials, Error, ErrorKind, Io, Revision,
+    admin::{Permission, Secret},
+    prefix,
 };
 use kv_testbed::{Setup, run, run_on};
 use serde::Serialize;
@@ -158,7 +160,7 @@ fn reports_an_outage_and_reloads_after_compaction() {
         let cut_at = Instant::now();
         kv.delete("n/deleted").await?;
         kv.put("n/added", "3").await?;
-        kv.compact(kv.put("other", "").await?.revision).await?;
+        kv.cluster().compact(kv.put("other", "").await?.revision).await?;
         eventually(|| cache.error().is_some()).await;
         let outage = cut_at.elapsed();
         assert!(cache.staleness() >= outage);
@@ -206,7 +208,7 @@ fn update_clears_its_error_before_it_wakes_a_reader() {
             eventually(|| cache.error().is_some()).await;
             admin.put("n/a", "1").await?;
             if must_reload {
-                admin.compact(admin.put("n/a", "2").await?.revision).await?;
+                admin.cluster().compact(admin.put("n/a", "2").await?.revision).await?;
             }
             let reader = Arc::new(EagerReader { cache: cache.clone(), error: OnceLock::new() });
             let (waker, changed) = (Waker::from(Arc::clone(&reader)), pin!(cache.changed()));

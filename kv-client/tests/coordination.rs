@@ -85,7 +85,7 @@ fn compacted_watch_reports_requested_revision() {
     run(async |kv| {
         let first = kv.put("job/1", "new").await?.revision;
         let last = kv.put("job/1", "done").await?.revision;
-        kv.compact(last).await?;
+        kv.cluster().compact(last).await?;
         let mut events = kv.watch(prefix("job/")).from_revision(first).open();
         let error = events.next().await.transpose().expect_err("it was compacted");
         assert_eq!(error.kind(), ErrorKind::Compacted);

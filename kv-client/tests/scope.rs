@@ -192,7 +192,7 @@ fn calls_that_reach_beyond_the_scope_are_rejected() {
         let app = kv.scoped("app/");
         for error in [
             app.revoke_lease(lease.id()).await.err(),
-            app.compact(written.revision).await.err(),
+            app.cluster().compact(written.revision).await.err(),
             app.raise_revision(Revision(100)).await.err(),
             app.record_backup(std::time::SystemTime::now()).await.err(),
             app.access().add_role("role").await.err(),

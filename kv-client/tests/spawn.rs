@@ -7,7 +7,11 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::try_join_all;
-use kv_client::{Client, LeaseId, Permission, Result, Revision, Secret, prefix, transaction};
+use kv_client::{
+    Client, LeaseId, Result, Revision,
+    admin::{Permission, Secret},
+    prefix, transaction,
+};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -46,7 +50,7 @@ spawnable! { |kv, key, keys|
     kv.count(prefix(key));
     kv.watch(prefix(key)).open().next();
     kv.revision();
-    kv.compact(Revision(2));
+    kv.cluster().compact(Revision(2));
     kv.raise_revision(Revision(2));
     kv.exists(key);
     kv.increment(key, 1);

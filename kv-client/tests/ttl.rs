@@ -124,7 +124,7 @@ fn history_keeps_the_ttls_of_ended_leases_until_it_is_compacted() {
         let created = async |after, upto| kv.created_leases(after, upto).await.map(Vec::from_iter);
         assert_eq!(created(first, first + 200).await?, expected);
         assert_eq!(created(first + 60, first + 130).await?, expected[60..130]);
-        kv.compact(first + 150).await?;
+        kv.cluster().compact(first + 150).await?;
         let left = created(Revision::ZERO, Revision::MAX).await?;
         assert!(left.ends_with(&expected[149..]) && left.len() < 120, "{left:?}");
         Ok(())

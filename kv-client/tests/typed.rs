@@ -53,7 +53,7 @@ fn watch_keeps_intact_values_after_compaction() {
 
         kv.put("n/a", "one").await?;
         kv.put("n/b", "2").await?;
-        kv.compact(kv.put("other", "").await?.revision).await?;
+        kv.cluster().compact(kv.put("other", "").await?.revision).await?;
         expect_events(&mut events, &["bad a", "all b=2"]).await;
         kv.put("n/a", "1").await?;
         expect_events(&mut events, &["a=1"]).await;

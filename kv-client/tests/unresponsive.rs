@@ -150,7 +150,8 @@ fn refusal_waits_only_briefly_for_a_frozen_former_leader() {
         kv.put("key", "1").await?;
         kv.cluster().status().await?;
         let (_pause, began) = (cluster.process(leader).pause(None), Instant::now());
-        let error = kv.compact(Revision(77)).await.expect_err("there is no such revision");
+        let error =
+            kv.cluster().compact(Revision(77)).await.expect_err("there is no such revision");
         assert_eq!(error.effect(), Effect::Unknown, "{error}");
         assert!(began.elapsed() < Duration::from_secs(3), "after {:?}", began.elapsed());
         Ok(())
@@ -170,7 +171,7 @@ fn success_of_an_overtaken_attempt_is_returned() {
         cluster.network().cut(leader, former);
         let compact = async {
             other.watch(prefix("key")).from_revision(before + 1).open().next().await;
-            other.compact(other.put("other", "").await?.revision).await
+            other.cluster().compact(other.put("other", "").await?.revision).await
         };
         let heal = async {
             sleep(Duration::from_millis(200)).await;

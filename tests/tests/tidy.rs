@@ -576,7 +576,11 @@ fn without_example(items: &[(String, String)]) -> Vec<&str> {
         let (owner, last) = name.rsplit_once("::").unwrap_or(("", name));
         let link =
             documentation.split_once("[Example](").and_then(|(_, link)| link.split_once(')'));
-        let item = |target: &str| target.trim_start_matches("crate::").replace("Self", owner);
+        let item = |target: &str| {
+            let path = target.replace("Self", owner);
+            let modules = ["crate::", "super::", "admin::", "transaction::", "typed::"];
+            modules.iter().fold(path, |path, module| path.replace(module, ""))
+        };
         let linked = link.and_then(|(target, _)| example(&item(target)));
         let is_type = last.starts_with(char::is_uppercase);
         example(name).is_some() || linked.is_some_and(|code| is_type || calls(code, last))
@@ -586,13 +590,15 @@ fn without_example(items: &[(String, String)]) -> Vec<&str> {
 
 #[test]
 fn public_client_items_have_examples() {
+    let for_tools = root().join("kv-client/src/tools");
     let mut items: Vec<(String, String)> = rust_files()
         .iter()
-        .filter(|path| path.starts_with(root().join("kv-client/src")))
+        .filter(|path| {
+            path.starts_with(root().join("kv-client/src")) && !path.starts_with(&for_tools)
+        })
         .flat_map(|path| documented_items(&fs::read_to_string(path).unwrap()))
         .collect();
-    let header = fs::read_to_string(root().join("kv-client/src/lib.rs")).unwrap();
-    let tools = layers::paths(header.split_once("pub mod tools").unwrap().1);
+    let tools = layers::paths(&fs::read_to_string(for_tools.join("mod.rs")).unwrap());
     items.retain(|(name, documentation)| {
         let owner = name.split("::").next();
         let is_for_tools = tools.iter().any(|path| path.rsplit("::").next() == owner);

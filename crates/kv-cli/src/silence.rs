@@ -5,7 +5,7 @@ use kv_net::{Connector as _, TcpConnector};
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
-use kv_client::{Client, NodeReport};
+use kv_client::{Client, admin::NodeReport};
 use tokio::time::timeout;
 
 use crate::output::narrate;

@@ -57,7 +57,7 @@ impl Access {
     /// ```
     /// # kv_server::testing::run(async |kv| {
     /// # kv.cluster().finish_upgrade().await?;
-    /// use kv_client::Secret;
+    /// use kv_client::admin::Secret;
     ///
     /// // A user that authenticates only with a certificate.
     /// kv.access().add_user("backup", Secret::None).await?;
@@ -76,7 +76,7 @@ impl Access {
     /// ```
     /// # kv_server::testing::run(async |kv| {
     /// # kv.cluster().finish_upgrade().await?;
-    /// use kv_client::Secret;
+    /// use kv_client::admin::Secret;
     ///
     /// # kv.access().add_user("ci", Secret::None).await?;
     /// kv.access().set_secret("ci", Secret::Password("correct horse".to_owned())).await?;
@@ -147,7 +147,7 @@ impl Access {
     /// ```
     /// # kv_server::testing::run(async |kv| {
     /// # kv.cluster().finish_upgrade().await?;
-    /// use kv_client::{Permission, prefix};
+    /// use kv_client::{prefix, admin::Permission};
     ///
     /// kv.access().add_role("builds").await?;
     /// kv.access().allow("builds", Permission::Write(prefix("build/"))).await?;
@@ -196,7 +196,7 @@ impl Access {
     /// # let (kv, endpoints) = (cluster.client(), cluster.endpoints());
     /// use kv_client::{Client, Credentials, ErrorKind};
     ///
-    /// # kv.access().add_user("admin", kv_client::Secret::Key("secret".to_owned())).await?;
+    /// # kv.access().add_user("admin", kv_client::admin::Secret::Key("secret".to_owned())).await?;
     /// # kv.access().grant("admin", "root").await?;
     /// # kv.access().enable().await?;
     /// let builder = Client::builder().endpoints(endpoints);
@@ -246,6 +246,7 @@ impl Access {
     ///
     /// # Errors
     /// The request fails, or the user lacks the permission.
+    #[cfg(feature = "tools")]
     pub async fn backup(&self) -> Result<kv_types::AccessBackup> {
         self.client.call(calls::access_backup()).await
     }
@@ -254,6 +255,7 @@ impl Access {
     ///
     /// # Errors
     /// The request fails, or the user lacks the permission.
+    #[cfg(feature = "tools")]
     pub async fn end_token(&self, token: kv_types::TokenId) -> Result<()> {
         // The node fills in both times.
         self.change(AccessChange::EndToken { token, now_ms: 0, until_ms: u64::MAX }).await

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kv_types::{
-    AdminRequest, Inspection, NodeDescription, NodeStatus, OLDEST_VERSION, Request, Revision,
-    health::is_redacted, takeover::SUPERSEDED,
+    Inspection, NodeDescription, NodeStatus, OLDEST_VERSION, Revision, health::is_redacted,
+    takeover::SUPERSEDED,
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -17,7 +17,7 @@ use crate::net::backoff;
 use crate::{
     admin::{
         health::{Contact, rules},
-        survey::{Relayed, Survey, TIMED_OUT, ask, fetch_status},
+        survey::{Relayed, Survey, TIMED_OUT, fetch_status},
         upgrade::{LevelBlocker, NOT_CONTACTED, next_level},
     },
     client::Client,
@@ -120,13 +120,13 @@ pub struct NodeReport {
     pub levels: Option<RangeInclusive<u16>>,
     /// Suggested improvements, each of the form `observation: fix`. None of them is a fault.
     pub advice: Vec<String>,
-    /// The rest of the node's report. For [tools](crate::tools).
+    /// The rest of the node's report, which may change in any release.
     pub details: NodeDescription,
     /// The offset of the node's wall clock from this machine's, if it could be measured.
     pub clock_ahead_ms: Option<i64>,
-    /// How the node has responded. For [tools](crate::tools).
+    /// How the node has responded.
     pub contact: Contact,
-    /// True if this client tried `client_addr` and got no response. For [tools](crate::tools).
+    /// True if this client tried `client_addr` and got no response.
     pub client_addr_failed: bool,
     /// True while neither this client nor another node has reported on an attempt to reach it.
     pub(crate) is_untried: bool,
@@ -244,9 +244,7 @@ impl ClusterStatus {
 }
 
 /// A node that does not report its status within this time counts as unreachable.
-pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// A defragmentation may rewrite the whole store.
-const DEFRAGMENT_TIMEOUT: Duration = Duration::from_secs(60 * 60);
+pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
     pub(crate) fn new(client: Client) -> Self {
@@ -298,30 +296,7 @@ impl Cluster {
         merge(&Survey::run(directory, deadline).await)
     }
 
-    /// Removes all compacted history from the files of a node that has responded directly. For [tools](crate::tools).
-    ///
-    /// # Errors
-    /// The request fails, or the user lacks the permission.
-    pub async fn defragment(&self, node: &NodeReport) -> Result<()> {
-        let (directory, request) =
-            (self.client.directory(), Request::Admin(AdminRequest::Defragment));
-        let endpoints = directory.endpoints();
-        let endpoint =
-            endpoints.iter().find(|it| node.contact == Contact::Direct && it.node() == node.id);
-        let unreachable = |reason: &str| {
-            let hint = "check that it is running, and that --endpoints reaches it";
-            Error::new(ErrorKind::Unavailable, Effect::None, reason, hint)
-        };
-        let endpoint = endpoint.ok_or_else(|| unreachable("no direct connection"))?;
-        match ask(self.client.background(), endpoint, request, Instant::now() + DEFRAGMENT_TIMEOUT)
-            .await
-        {
-            Some(response) => response.map(drop).map_err(|it| Error::from_wire(&it, Effect::None)),
-            None => Err(unreachable(&endpoint.link().failure())),
-        }
-    }
-
-    /// Returns the names of the members by id, according to the first endpoint that responds. [Example](crate::ClusterStatus::voters)
+    /// Returns the names of the members by id, according to the first endpoint that responds. [Example](ClusterStatus::voters)
     pub async fn member_names(&self) -> BTreeMap<u64, String> {
         // A node that is joining knows no members yet.
         let info = self.first_info(|info| !info.status.members.is_empty()).await;
@@ -329,7 +304,7 @@ impl Cluster {
     }
 
     /// Queries all endpoints, and returns the first response that `accept` accepts.
-    pub(super) async fn first_info(&self, accept: impl Fn(&NodeInfo) -> bool) -> Option<NodeInfo> {
+    pub(crate) async fn first_info(&self, accept: impl Fn(&NodeInfo) -> bool) -> Option<NodeInfo> {
         let deadline = Instant::now() + self.client.default_timeout().min(STATUS_TIMEOUT);
         let endpoints = self.client.directory().endpoints();
         let mut requests: FuturesUnordered<_> =

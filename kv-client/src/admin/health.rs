@@ -5,6 +5,8 @@ use kv_types::health::{Cluster, Health, Member, is_redacted};
 use crate::admin::cluster::{ClusterStatus, NodeReport};
 
 /// The source of the information about a node.
+///
+/// [Example](NodeReport)
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Contact {
     /// Neither this client nor any node that responded can reach it.
@@ -28,17 +30,17 @@ pub enum Contact {
 }
 
 impl NodeReport {
-    /// Returns whether its status and description lack the details that only operators may see. [Example](crate::ClusterStatus::voters)
+    /// Returns whether its status and description lack the details that only operators may see. [Example](ClusterStatus::voters)
     pub fn is_redacted(&self) -> bool {
         self.status.as_ref().is_ok_and(is_redacted)
     }
 
-    /// Returns whether the node is known to be running and reachable. [Example](crate::ClusterStatus::voters)
+    /// Returns whether the node is known to be running and reachable. [Example](ClusterStatus::voters)
     pub const fn is_up(&self) -> bool {
         !matches!(self.contact, Contact::None | Contact::Misaddressed | Contact::Superseded)
     }
 
-    /// Returns whether the node could take part in an election now. [Example](crate::ClusterStatus::voters)
+    /// Returns whether the node could take part in an election now. [Example](ClusterStatus::voters)
     pub fn can_vote(&self) -> bool {
         self.member().is_some_and(|member| member.can_vote())
     }
@@ -61,16 +63,18 @@ pub(crate) fn rules(nodes: &[NodeReport]) -> Cluster<'_> {
 
 impl ClusterStatus {
     /// For [tools](crate::tools).
-    pub fn rules(&self) -> Cluster<'_> {
+    #[cfg_attr(feature = "tools", visibility::make(pub))]
+    pub(crate) fn rules(&self) -> Cluster<'_> {
         rules(&self.nodes)
     }
 
     /// Returns the verdict of the rules. For [tools](crate::tools).
-    pub fn health(&self) -> Health {
+    #[cfg_attr(feature = "tools", visibility::make(pub))]
+    pub(crate) fn health(&self) -> Health {
         self.rules().health()
     }
 
-    /// Returns whether a quorum could rely on a node. [Example](crate::ClusterStatus::voters)
+    /// Returns whether a quorum could rely on a node. [Example](ClusterStatus::voters)
     pub fn is_node_healthy(&self, node: &NodeReport) -> bool {
         node.id.is_some_and(|id| self.rules().is_healthy(id))
     }

@@ -244,7 +244,7 @@ impl Cluster {
         newest.leader.filter(|_leader| newest.term >= term)
     }
 
-    pub(super) async fn change(&self, changes: Vec<MemberChange>) -> Result<Members> {
+    pub(crate) async fn change(&self, changes: Vec<MemberChange>) -> Result<Members> {
         let (revision, members) = self.client().call(calls::change_members(changes)).await?;
         Ok(Members { revision, members })
     }

@@ -131,7 +131,7 @@ pub(crate) async fn fetch_status(
 }
 
 /// Inspects `node` through `endpoint`, whose node is `via`.
-pub(super) async fn relay(
+pub(crate) async fn relay(
     background: &Background,
     endpoint: Arc<Endpoint>,
     via: u64,

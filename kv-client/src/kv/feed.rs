@@ -194,7 +194,10 @@ fn was_missed(error: &Error) -> bool {
 }
 
 /// Retries a request until there is a response or a permanent error.
-pub(crate) async fn retry_transient<T, F>(request: impl Fn() -> F) -> Result<T>
+///
+/// # Errors
+/// The first one that a retry cannot fix.
+pub async fn retry_transient<T, F>(request: impl Fn() -> F) -> Result<T>
 where
     F: Future<Output = Result<T>>,
 {

@@ -4,8 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use kv_types::{
-    AdminRequest, Change, Revision, STAMPS_MAX, WireStamp, calls, from_unix_ms, units::show_utc,
-    unix_ms,
+    Change, Revision, STAMPS_MAX, WireStamp, calls, from_unix_ms, units::show_utc, unix_ms,
 };
 
 use crate::client::Client;
@@ -114,28 +113,12 @@ impl Client {
         })
     }
 
-    /// Records that a backup holds the state of the store as of `covers`, for the backup's age in the metrics and in
-    /// `kvctl doctor`. Requires read access to all keys, and creates no revision.
-    ///
-    /// ```
-    /// # kv_server::testing::run(async |kv| {
-    /// let started = std::time::SystemTime::now();
-    /// // … copy all keys …
-    /// kv.record_backup(started).await?;
-    /// # Ok(()) });
-    /// ```
-    ///
-    /// # Errors
-    /// Fails like a write.
-    pub async fn record_backup(&self, covers: SystemTime) -> Result<()> {
-        self.administer(AdminRequest::RecordBackup { unix_ms: unix_ms(covers) }).await.map(drop)
-    }
-
     /// Returns the revision of a point in the history, if one is given. For [tools](crate::tools).
     ///
     /// # Errors
     /// The point lies outside the history.
-    pub async fn revision_of(&self, point: Option<Point>) -> Result<Option<Revision>> {
+    #[cfg_attr(feature = "tools", visibility::make(pub))]
+    pub(crate) async fn revision_of(&self, point: Option<Point>) -> Result<Option<Revision>> {
         match point {
             None => Ok(None),
             Some(Point::Revision(revision)) => Ok(Some(revision)),
@@ -147,7 +130,8 @@ impl Client {
     ///
     /// # Errors
     /// The time lies outside the history.
-    pub async fn revision_since(&self, time: SystemTime) -> Result<Revision> {
+    #[cfg_attr(feature = "tools", visibility::make(pub))]
+    pub(crate) async fn revision_since(&self, time: SystemTime) -> Result<Revision> {
         let before = time.checked_sub(Duration::from_millis(1)).unwrap_or(time);
         Ok(self.revision_at(before).await? + 1)
     }

@@ -26,7 +26,7 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// # kv_server::testing::run_on(3, async |cluster| {
 /// # let (kv, endpoints) = (cluster.client(), cluster.endpoints());
 /// # kv.cluster().finish_upgrade().await?;
-/// use kv_client::{Client, Credentials, ErrorKind, Permission, Secret, prefix};
+/// use kv_client::{Client, Credentials, ErrorKind, prefix, admin::{Permission, Secret}};
 ///
 /// // An administrator sets up a user that may only read cities.
 /// let access = kv.access();

@@ -7,7 +7,7 @@ use std::{
 };
 
 use clap::ArgMatches;
-use kv_client::join_command;
+use kv_client::tools::join_command;
 use kv_replica::{
     OpenError, RecoverError, Recovery, describe_recovery, recover_at, recover_readable,
 };

@@ -60,9 +60,9 @@ fn quiet_watches_survive_compactions() {
         let mut events = kv.watch(prefix("quiet")).from_revision(Revision(2)).open();
         let native = kv_runtime::spawn(async move { next_change(&mut events).await });
 
-        kv.compact(Revision(overflow_cache(&kv).await)).await.unwrap();
+        kv.cluster().compact(Revision(overflow_cache(&kv).await)).await.unwrap();
         kv.delete(prefix("bulk/")).await.unwrap();
-        kv.compact(kv.put("other", "").await.unwrap().revision).await.unwrap();
+        kv.cluster().compact(kv.put("other", "").await.unwrap().revision).await.unwrap();
 
         let written = kv.put("quiet", "").await.unwrap().revision;
         assert_eq!(next_event(&mut responses).await.0, written.0);
@@ -105,7 +105,7 @@ fn quiet_native_watch_survives_compaction_and_rolling_restart() {
             for _ in 0..writes {
                 kv.put("other", "").await.unwrap();
             }
-            kv.compact(kv.revision().await.unwrap()).await.unwrap();
+            kv.cluster().compact(kv.revision().await.unwrap()).await.unwrap();
             for id in 1..=3 {
                 cluster.stop(id).await;
                 cluster.restart(id).await;
@@ -127,7 +127,7 @@ fn cache_returns_no_compacted_previous_value() {
         assert!(next(&mut responses).await.created);
         kv.put("k", "1").await.unwrap();
         let compacted = kv.put("k", "2").await.unwrap().revision;
-        kv.compact(compacted).await.unwrap();
+        kv.cluster().compact(compacted).await.unwrap();
 
         let start_revision = compacted.0.cast_signed();
         let request = WatchCreateRequest { start_revision, prev_kv: true, ..create("k") };
@@ -155,7 +155,7 @@ fn follower_that_awaits_a_snapshot_returns_large_responses_to_writes() {
         let leader = cluster.leader().await;
         let (kv, lagging) = (cluster.client_of(leader), leader % 3 + 1);
         cluster.stop(lagging).await;
-        kv.compact(Revision(overflow_cache(&kv).await)).await.unwrap();
+        kv.cluster().compact(Revision(overflow_cache(&kv).await)).await.unwrap();
         cluster.restart(lagging).await;
         let _pause = cluster.process(lagging).pause(Some("kv-snapshot"));
         let etcd = cluster.etcd(lagging).await;
@@ -180,7 +180,7 @@ fn snapshot_cancels_only_overtaken_watches() {
         let kv = kv.connect().await.unwrap();
         kv.put("k", "").await.unwrap();
         cluster.stop(3).await;
-        kv.compact(Revision(overflow_cache(&kv).await)).await.unwrap();
+        kv.cluster().compact(Revision(overflow_cache(&kv).await)).await.unwrap();
         let written = kv.put("k", "").await.unwrap().revision;
         cluster.stop(1).await;
         cluster.stop(2).await;
@@ -284,7 +284,7 @@ fn idle_native_watch_keeps_its_history_between_two_polls() {
             Ok(Response::Changes { revision: after, changes: Vec::new() })
         );
         kv.put("quiet", "").await.unwrap();
-        kv.compact(Revision(overflow_cache(&kv).await)).await.unwrap();
+        kv.cluster().compact(Revision(overflow_cache(&kv).await)).await.unwrap();
         let response = node.one(poll).await;
         assert_matches!(&response, Ok(Response::Changes { changes, .. }) if changes.len() == 1);
     });
@@ -308,7 +308,7 @@ fn watches_that_keep_up_outlast_the_limit_on_held_history() {
             (Instant::now() + 3 * kv_service::HOLD_TIME, interval(Duration::from_millis(200)));
         while pace.tick().await < end {
             let written = kv.put("busy", "").await.unwrap().revision;
-            kv.compact(kv.put("other", "").await.unwrap().revision).await.unwrap();
+            kv.cluster().compact(kv.put("other", "").await.unwrap().revision).await.unwrap();
             assert_eq!(next_change(&mut events).await, written.0);
             assert_eq!(next_event(&mut responses).await.0, written.0);
         }
@@ -323,7 +323,7 @@ fn lock_queue_and_typed_snapshot_are_listed_again_after_a_compaction() {
         let lock = kv.etcd_lock("door");
         let compact = async || {
             kv.put("other", "").await?;
-            kv.compact(kv.put("other", "").await?.revision).await
+            kv.cluster().compact(kv.put("other", "").await?.revision).await
         };
         assert!(tokio::try_join!(lock.holder(), compact()).unwrap().0.is_some());
         let typed = kv.typed::<u32>("door/");
@@ -346,7 +346,7 @@ fn native_watch_polls_over_the_connection_that_holds_its_history() {
         let mut events = spread.watch(prefix("quiet")).from_revision(first).open();
         assert_eq!(next_change(&mut events).await, first.0);
         kv.put("quiet", "").await.unwrap();
-        kv.compact(Revision(overflow_cache(&kv).await)).await.unwrap();
+        kv.cluster().compact(Revision(overflow_cache(&kv).await)).await.unwrap();
         kv.put("other", "").await.unwrap();
         assert_eq!(next_change(&mut events).await, (first + 1).0);
     });
@@ -363,7 +363,7 @@ fn idle_watch_does_not_move_one_that_advances() {
         for _ in 0..5 {
             let written = kv.put("busy", "").await.unwrap().revision;
             let after = overflow_cache(&kv).await;
-            kv.compact(Revision(after)).await.unwrap();
+            kv.cluster().compact(Revision(after)).await.unwrap();
             cluster.converged().await;
             let ranges = vec![prefix("idle")];
             let idle = WatchRequest { ranges, after: Revision(after), previous: false, wait_ms: 0 };
@@ -384,7 +384,7 @@ fn native_watch_that_is_read_slowly_keeps_its_history() {
         let mut events = kv.watch(prefix("slow")).from_revision(written[0]).open();
         assert_eq!(next_change(&mut events).await, written.remove(0).0);
         written.push(kv.put("slow", "").await.unwrap().revision);
-        kv.compact(Revision(overflow_cache(&kv).await)).await.unwrap();
+        kv.cluster().compact(Revision(overflow_cache(&kv).await)).await.unwrap();
         let mut pace = interval(Duration::from_secs(1));
         for revision in written {
             pace.tick().await;
@@ -410,7 +410,7 @@ fn watch_of_a_lagging_follower_survives_a_compaction() {
         requests.send(Watching::Create(create("quiet"))).await.unwrap();
         assert!(next(&mut responses).await.created);
         let written = kv.put("quiet", "").await.unwrap().revision;
-        kv.compact(kv.delete(prefix("bulk/")).await.unwrap().revision).await.unwrap();
+        kv.cluster().compact(kv.delete(prefix("bulk/")).await.unwrap().revision).await.unwrap();
         drop(stall);
         assert_eq!(next_event(&mut responses).await.0, written.0);
     });
@@ -450,7 +450,7 @@ fn watches_that_resume_at_a_lagging_follower_survive_a_compaction() {
         let stall = cluster.disk(lagging).stall();
         let resumed = resume(cluster, lagging, kv.put("other", "").await.unwrap().revision.0).await;
         let written = kv.put("quiet", "").await.unwrap().revision;
-        kv.compact(kv.delete(prefix("bulk/")).await.unwrap().revision).await.unwrap();
+        kv.cluster().compact(kv.delete(prefix("bulk/")).await.unwrap().revision).await.unwrap();
         drop(stall);
         let (native, etcd) = resumed.await;
         assert_matches!(&native, Ok(Response::Changes { changes, .. }) if changes[0].revision == written);

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_client::{Permission, prefix};
+use kv_client::{admin::Permission, prefix};
 use kv_test_client::{
     FrontEnd, Op, Session, Visitor,
     console::{decode, fields, text},
@@ -305,7 +305,7 @@ fn slow_requests_hide_keys_from_operators() {
         assert!(anonymous.json("GET /cluster.json", b"").await.to_string().contains("secret/key"));
 
         let access = kv.access();
-        access.add_user("alice", kv_client::Secret::Key("alice".to_owned())).await.unwrap();
+        access.add_user("alice", kv_client::admin::Secret::Key("alice".to_owned())).await.unwrap();
         access.grant("alice", "root").await.unwrap();
         access.grant("anonymous", "operator").await.unwrap();
         let connector = Arc::clone(cluster.connector());
@@ -411,7 +411,7 @@ fn history_pages_backward_without_gaps() {
         assert_eq!(until(1).await["revisions"], json!([]));
 
         // The version that was current at the compaction revision remains.
-        kv.compact(of_key[5] + 1).await.unwrap();
+        kv.cluster().compact(of_key[5] + 1).await.unwrap();
         assert_eq!(revisions("history?key=p/key").await, json!(of_key[5..]));
         assert_eq!(
             visitor.status(&format!("GET /api/key?key=p/key&revision={}", of_key[4]), b"").await,

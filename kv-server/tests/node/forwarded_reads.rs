@@ -204,7 +204,7 @@ fn lagging_follower_knows_the_compaction_of_the_leader() {
         let first = writer.put("key", value(100_000)).await.unwrap().revision;
         let oldest = writer.put("key", "").await.unwrap().revision;
         writer.delete("key").await.unwrap();
-        writer.compact(oldest).await.unwrap();
+        writer.cluster().compact(oldest).await.unwrap();
 
         let (requests, mut responses) = watch(&cluster.etcd(follower).await).await;
         let request = WatchCreateRequest { start_revision: first.0.cast_signed(), ..create("key") };

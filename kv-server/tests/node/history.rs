@@ -51,7 +51,7 @@ fn history_has_times_and_authors() {
             assert_eq!(node.stamps(&changes).await.unwrap(), stamps, "node {id}");
         }
 
-        alice.access().add_user("ci", kv_client::Secret::Key("ci".into())).await.unwrap();
+        alice.access().add_user("ci", kv_client::admin::Secret::Key("ci".into())).await.unwrap();
         alice.access().grant("ci", "app").await.unwrap();
         secured.cluster.converged().await;
         let ci = secured.client("ci");
@@ -59,7 +59,7 @@ fn history_has_times_and_authors() {
         assert_eq!(ci.stamps_of([secret]).await.unwrap_err().kind(), ErrorKind::Denied);
         assert_eq!(ci.record_backup(end).await.unwrap_err().kind(), ErrorKind::Denied);
 
-        alice.compact(deleted).await.unwrap();
+        alice.cluster().compact(deleted).await.unwrap();
         assert_eq!(alice.stamps_of([first]).await.unwrap()[0].time, None);
         assert_eq!(alice.revision_at(start).await.unwrap_err().kind(), ErrorKind::Compacted);
     });

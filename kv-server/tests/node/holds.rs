@@ -42,7 +42,7 @@ async fn write(kv: &Client, count: usize) -> bool {
 }
 
 async fn compact(kv: &Client) {
-    kv.compact(kv.revision().await.unwrap()).await.unwrap();
+    kv.cluster().compact(kv.revision().await.unwrap()).await.unwrap();
 }
 
 fn used(cluster: &Cluster) -> u64 {

@@ -1,7 +1,7 @@
 //! Logins while a cluster changes its signing key or its members.
 
 use etcd_wire::messages::Nothing;
-use kv_client::{Credentials, ErrorKind, Result, Secret};
+use kv_client::{Credentials, ErrorKind, Result, admin::Secret};
 use kv_test_client::strict::{INVALID_TOKEN, authenticate, outcome};
 use kv_testbed::{client_addr, peer_addr, until};
 use kv_types::{AccessChange, Redacted, WriteOperation, WriteRequest};

@@ -118,7 +118,7 @@ fn quota_stops_writers_and_new_client_frees_space() {
         );
         let deleted = kv.delete(prefix("big/")).await.unwrap();
         assert_eq!(deleted.count, 30);
-        kv.compact(deleted.revision).await.unwrap();
+        kv.cluster().compact(deleted.revision).await.unwrap();
         secured.wait_for_all(|it| it.db_size < VALUE).await;
         kv.put("small", "again").await.unwrap();
     });
@@ -176,7 +176,7 @@ fn stalled_native_watch_does_not_keep_a_full_store_unwritable() {
         stalled.next().await.unwrap().unwrap();
         let began = Instant::now();
         while kv.put("blob", value(VALUE_BYTES)).await.is_ok() {}
-        kv.compact(kv.delete("blob").await.unwrap().revision).await.unwrap();
+        kv.cluster().compact(kv.delete("blob").await.unwrap().revision).await.unwrap();
         kv.put("a", "1").await.unwrap();
         assert!(secured.cluster.log(1).contains("revoked a hold"));
         assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
@@ -191,7 +191,7 @@ fn put_after_compaction_waits_for_space() {
             kv.put("blob", value(VALUE_BYTES)).await.unwrap();
         }
         assert_eq!(kv.put("a", "1").await.unwrap_err().kind(), ErrorKind::NoSpace);
-        kv.compact(kv.delete("blob").await.unwrap().revision).await.unwrap();
+        kv.cluster().compact(kv.delete("blob").await.unwrap().revision).await.unwrap();
         kv.put("a", "1").await.unwrap();
     });
 }
@@ -203,7 +203,7 @@ fn compaction_frees_space_without_a_quota() {
         for _ in 0..8 {
             kv.put("blob", value(VALUE_BYTES)).await.unwrap();
         }
-        kv.compact(kv.delete("blob").await.unwrap().revision).await.unwrap();
+        kv.cluster().compact(kv.delete("blob").await.unwrap().revision).await.unwrap();
         let etcd = cluster.etcd(1).await;
         eventually(async || {
             // A steady writer rules out the idle flush.

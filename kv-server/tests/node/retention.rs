@@ -123,7 +123,7 @@ fn hold_of_a_backup_is_given_up_only_if_that_frees_enough() {
             kv.put(key, value(VALUE_BYTES)).await.unwrap();
         }
         let holds_after_compaction = async || {
-            kv.compact(kv.revision().await.unwrap()).await.unwrap();
+            kv.cluster().compact(kv.revision().await.unwrap()).await.unwrap();
             sleep(MINUTE).await;
             cluster.parts(1).state.backups().list[0].is_holding
         };

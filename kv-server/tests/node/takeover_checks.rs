@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use kv_client::{
-    Client, ErrorKind,
-    tools::{Contact, Takeovers as _},
-};
+use kv_client::{Client, ErrorKind, admin::Contact, tools::Takeovers as _};
 use kv_testbed::{Cluster, Links, Setup, eventually, until};
 use kv_types::{
     LEASE_FENCE, LeaseId,

@@ -381,7 +381,7 @@ fn lost_writes_are_listed_although_the_old_site_has_compacted_them() {
         );
         old.delete("deleted").await.unwrap();
         old.put("lost", "1").await.unwrap();
-        old.compact(old.put("lost", "2").await.unwrap().revision).await.unwrap();
+        old.cluster().compact(old.put("lost", "2").await.unwrap().revision).await.unwrap();
         old.put("lost", "3").await.unwrap();
         cluster.network().heal();
         assert_eq!(readmit(cluster, &new, &FIRST).await, ["-deleted", "lost=2", "lost=3"]);

@@ -11,7 +11,12 @@ use etcd_wire::{
     client::Channel,
     messages::{AuthenticateRequest, AuthenticateResponse},
 };
-use kv_client::{Client, Credentials, Permission, Secret, prefix, tls::TlsConnector};
+use kv_client::{
+    Client, Credentials,
+    admin::{Permission, Secret},
+    prefix,
+    tls::TlsConnector,
+};
 use raft_rpc::{Connector as _, tls::Authority};
 use tests::network;
 use tokio::time::timeout;

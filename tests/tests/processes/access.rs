@@ -13,7 +13,9 @@ use std::{
 
 use futures::StreamExt as _;
 use kv_client::{
-    Change, Client, Credentials, ErrorKind, Permission, Secret, WatchEvent, WatchStream, prefix,
+    Change, Client, Credentials, ErrorKind, WatchEvent, WatchStream,
+    admin::{Permission, Secret},
+    prefix,
 };
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node, wait_until},

@@ -6,7 +6,11 @@ use etcd_wire::{
     client::Channel,
     messages::{LeaseGrantRequest, LeaseGrantResponse, PutRequest, PutResponse},
 };
-use kv_client::{ErrorKind, Permission, Secret, all, prefix};
+use kv_client::{
+    ErrorKind,
+    admin::{Permission, Secret},
+    all, prefix,
+};
 use kv_types::RESTORE_MARKER;
 use tests::{
     cluster::{Cluster, node},

@@ -106,7 +106,7 @@ async fn a_hold_does_not_shrink_while_its_backup_stands_still() {
     };
     shell(&cluster, ONCE, 0);
     let kv = cluster.client().await;
-    kv.compact(kv.put("big", noise(1, 500_000)).await.unwrap().revision).await.unwrap();
+    kv.cluster().compact(kv.put("big", noise(1, 500_000)).await.unwrap().revision).await.unwrap();
     let before = held(&cluster);
     assert!(before >= Some(500_000), "{before:?}");
     shell(

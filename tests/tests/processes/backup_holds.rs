@@ -72,7 +72,7 @@ async fn a_backup_reads_history_that_clients_see_as_compacted() {
         0,
     );
     let (kv, expected) = (cluster.client().await, shell(&cluster, "kvctl log --since 3", 0));
-    kv.compact(kv.put("b", "2").await.unwrap().revision).await.unwrap();
+    kv.cluster().compact(kv.put("b", "2").await.unwrap().revision).await.unwrap();
     defragment(&cluster).await;
     restart(&mut cluster).await;
 
@@ -112,7 +112,7 @@ async fn a_hold_is_given_up_after_an_alarm() {
         let churn = async |seeds: std::ops::Range<u64>| {
             for seed in seeds {
                 let written = kv.put("a", noise(seed, 64 << 10)).await.unwrap();
-                kv.compact(written.revision).await.unwrap();
+                kv.cluster().compact(written.revision).await.unwrap();
             }
         };
         churn(0..54).await;
@@ -175,7 +175,7 @@ async fn a_deleted_value_leaves_every_file_once_no_backup_holds_it() {
         kv.put("secret", secret.clone()).await.unwrap();
     }
     kv.delete("secret").await.unwrap();
-    kv.compact(kv.put("later", "1").await.unwrap().revision).await.unwrap();
+    kv.cluster().compact(kv.put("later", "1").await.unwrap().revision).await.unwrap();
     let copies = |cluster: &Cluster, secret: &[u8]| {
         Vec::from_iter(
             cluster

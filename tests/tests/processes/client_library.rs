@@ -4,7 +4,7 @@ use std::{fs, time::Duration};
 
 use futures::StreamExt as _;
 use kv_client::{
-    Client, ClientBuilder, Credentials, ErrorKind, Permission, WatchEvent, all, prefix,
+    Client, ClientBuilder, Credentials, ErrorKind, WatchEvent, admin::Permission, all, prefix,
     typed::Cache,
 };
 use tests::{
@@ -75,7 +75,7 @@ async fn scoped_cache_survives_a_new_leader_compaction_and_lost_permissions() {
     assert_eq!(denied.await.unwrap().kind(), ErrorKind::Denied);
     root.put("app/n/c", "3").await.unwrap();
     root.delete("app/n/b").await.unwrap();
-    root.compact(root.put("app/n/d", "4").await.unwrap().revision).await.unwrap();
+    root.cluster().compact(root.put("app/n/d", "4").await.unwrap().revision).await.unwrap();
     assert!(cache.get("b").unwrap().is_some());
     root.access().allow("app", read()).await.unwrap();
     assert_eq!(next_values(&mut cache).await, [3, 4]);

@@ -95,7 +95,10 @@ async fn space_tells_live_data_from_history_and_adds_up_to_the_quota() {
     assert_eq!(Vec::from_iter(largest), ["hot", "gone/k", "many/000/k"]);
     assert_eq!(visitor.get("space?prefix=many/").await["quota"], Value::Null);
 
-    kv.compact(Revision(visitor.get("session").await["revision"].as_u64().unwrap())).await.unwrap();
+    kv.cluster()
+        .compact(Revision(visitor.get("session").await["revision"].as_u64().unwrap()))
+        .await
+        .unwrap();
     let space = visitor.get("space").await;
     assert_eq!([&space["count"], &space["total"]["history_bytes"]], [2, 0]);
 }

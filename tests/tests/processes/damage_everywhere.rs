@@ -92,7 +92,7 @@ async fn nodes_repair_each_other_and_name_a_value_that_all_have_lost() {
 
     let revision = it.client.put("pod/20", "new").await.unwrap().revision;
     it.expected.insert("pod/20".into(), "new".into());
-    it.client.compact(revision).await.unwrap();
+    it.client.cluster().compact(revision).await.unwrap();
     it.wait_for_storage(StorageState::Ok).await;
     it.verify().await;
 }

@@ -2,7 +2,11 @@
 
 use std::{path::Path, process::Stdio, time::Duration};
 
-use kv_client::{Client, ErrorKind, Permission, Secret, prefix};
+use kv_client::{
+    Client, ErrorKind,
+    admin::{Permission, Secret},
+    prefix,
+};
 use kv_test_client::require;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node, wait_until},

@@ -121,7 +121,7 @@ async fn compaction_recovers_full_follower_disks() {
 
     let kv = cluster.client().await;
     for part in ["0/", "1/", "3/"] {
-        kv.compact(kv.delete(prefix(part)).await.unwrap().revision).await.unwrap();
+        kv.cluster().compact(kv.delete(prefix(part)).await.unwrap().revision).await.unwrap();
     }
     for n in 0..written / 4 {
         let accepted = wait_until(WAIT_LIMIT, async || {

@@ -11,7 +11,7 @@ use etcd_wire::{
     },
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use kv_client::{Client, Connector as _, Credentials, Secret, prefix, tls::TlsConnector};
+use kv_client::{Client, Connector as _, Credentials, admin::Secret, prefix, tls::TlsConnector};
 use kv_state::level::Level;
 use lsm_store::rng::SplitMix64;
 use raft_core::NodeId;
@@ -192,7 +192,7 @@ async fn blob_files_survive_conversion_from_0_7_0_snapshots_and_compaction() {
     });
     pods.wait_for_metric("kv_store_blob_bytes", |bytes| bytes >= 4 * LIVE_BYTES).await;
 
-    pods.client.compact(revision).await.unwrap();
+    pods.client.cluster().compact(revision).await.unwrap();
     pods.wait_for_metric("kv_store_blob_bytes", |bytes| bytes < LIVE_BYTES * 3 / 2).await;
     pods.verify().await;
 }

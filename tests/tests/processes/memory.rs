@@ -14,7 +14,7 @@ use etcd_wire::{
     },
 };
 use futures::{StreamExt as _, future::join_all, stream};
-use kv_client::{Client, Credentials, Revision, Secret, prefix, transaction::put};
+use kv_client::{Client, Credentials, Revision, admin::Secret, prefix, transaction::put};
 use tests::{
     cluster::{Cluster, node},
     process::wait_for,

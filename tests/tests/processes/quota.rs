@@ -38,7 +38,7 @@ async fn the_names_of_deleted_keys_do_not_keep_an_empty_store_full() {
     let kv = cluster.client().await;
     let deleted = kv.delete(prefix("k/")).await.unwrap();
     assert!(deleted.count > 600, "{deleted:?}");
-    kv.compact(deleted.revision).await.unwrap();
+    kv.cluster().compact(deleted.revision).await.unwrap();
     kv.put("a", "1").await.unwrap();
 
     cluster.kill(node(1));

@@ -10,7 +10,11 @@ use etcd_wire::{
         PutRequest, PutResponse, RangeRequest, RangeResponse,
     },
 };
-use kv_client::{Client, KEY_BYTES_MAX, Permission, Secret, prefix};
+use kv_client::{
+    Client, KEY_BYTES_MAX,
+    admin::{Permission, Secret},
+    prefix,
+};
 use kv_test_client::require;
 use lsm_store::rng::SplitMix64;
 use tests::{

@@ -27,7 +27,7 @@ use etcd_wire::{
     },
 };
 use futures::StreamExt as _;
-use kv_client::{Client, Connector as _, Credentials, Secret, prefix, tls::TlsConnector};
+use kv_client::{Client, Connector as _, Credentials, admin::Secret, prefix, tls::TlsConnector};
 use kv_state::level::Level;
 use raft_core::NodeId;
 use rustix::process::Signal;

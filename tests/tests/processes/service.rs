@@ -183,7 +183,7 @@ async fn node_over_quota_accepts_only_writes_that_free_space() {
     let revision = kv.put("key/end", "").await.expect_err("still too much").to_string();
     assert!(revision.contains("`quota.size`"), "{revision}");
     let now = kv.cluster().status().await.unwrap().revision;
-    kv.compact(now).await.unwrap();
+    kv.cluster().compact(now).await.unwrap();
     let accepted = wait_until(WAIT_LIMIT, async || {
         kv.put("key/new", "").await.map(drop).map_err(|error| error.to_string())
     });

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use etcd_wire::messages::{AuthenticateRequest, AuthenticateResponse};
 use futures::{StreamExt as _, future::join_all, stream};
-use kv_client::Secret;
+use kv_client::admin::Secret;
 use kv_test_client::{
     FrontEnd, Op, Session, WATCH, etcd_watch, in_time, native_watch, ok, texts, watched,
 };

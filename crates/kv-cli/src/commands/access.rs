@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStringExt as _;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
-use kv_client::{Access, Credentials, all, only};
+use kv_client::{Credentials, admin::Access, all, only};
 use kv_formats::jsonl::Object;
 use kv_types::{
     AccessReport, KeyRange, Permission, ROOT, Secret, UserReport, show_name, units::Warning,

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use kv_client::ClusterStatus;
+use kv_client::admin::ClusterStatus;
 use kv_types::health::CATCH_UP_TIME;
 
 /// The polling interval for `--wait`.

@@ -23,7 +23,8 @@ pub(crate) async fn compact(global: &Global, point: Option<When>) -> Result<(), 
         Some(revision) => revision,
         None => end_of_history(&kv).await.map_err(Failure::Write)?,
     };
-    let oldest = waiting("compacting", kv.compact(revision)).await.map_err(Failure::Write)?;
+    let oldest =
+        waiting("compacting", kv.cluster().compact(revision)).await.map_err(Failure::Write)?;
     output.line(&match output.format() {
         Format::Json => Object::new().with("oldest", oldest.0).to_line(),
         Format::Plain | Format::Raw | Format::Table => oldest.to_string(),
@@ -40,7 +41,7 @@ async fn end_of_history(kv: &Client) -> Result<Revision, Error> {
         written => return written,
     }
     // This may free the space for the marker.
-    waiting("compacting", kv.compact(kv.revision().await?)).await?;
+    waiting("compacting", kv.cluster().compact(kv.revision().await?)).await?;
     write_marker(kv).await.inspect_err(|_error| {
         narrate("compacted all history, except for the values that the latest write has replaced; that takes another write");
     })

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
-use kv_client::{Client, Effect, Error, ErrorKind, NewMember, join_command};
+use kv_client::{Client, Effect, Error, ErrorKind, admin::NewMember, tools::join_command};
 use kv_formats::jsonl::Object;
 use kv_net::tls::is_loopback;
 use kv_types::{
@@ -134,8 +134,8 @@ async fn confirm_voters(
 /// Retries `change` for up to `wait` while it is refused or its outcome is unknown.
 async fn retry_while_refused(
     wait: Option<Duration>,
-    change: impl AsyncFn() -> kv_client::Result<kv_client::Members>,
-) -> kv_client::Result<kv_client::Members> {
+    change: impl AsyncFn() -> kv_client::Result<kv_client::admin::Members>,
+) -> kv_client::Result<kv_client::admin::Members> {
     let until = wait.map(|wait| Instant::now() + wait);
     let progress = Progress::new(None);
     loop {
@@ -157,7 +157,7 @@ const HEADER: [&str; 5] = ["node", "peer address", "client address", "voter", "n
 
 fn list(
     mut output: Output,
-    found: &kv_client::Members,
+    found: &kv_client::admin::Members,
     names: &BTreeMap<u64, String>,
 ) -> Result<(), Failure> {
     let header = &HEADER[..HEADER.len() - usize::from(names.is_empty())];

@@ -52,7 +52,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_client::{
-    Client, ClientBuilder, ClusterStatus, Consistency, Error, NodeReport,
+    Client, ClientBuilder, Consistency, Error,
+    admin::{ClusterStatus, NodeReport},
     tools::{Point, TlsFiles},
 };
 use kv_net::Connector;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kv_client::{ClusterStatus, NodeReport, tools::Contact};
+use kv_client::admin::{ClusterStatus, Contact, NodeReport};
 use kv_types::{
     NodeStatus, Role, StorageState,
     health::{Health, STUCK, SWITCHING, is_redacted},

@@ -1,7 +1,7 @@
 //! The protection that the nodes report, for the commands that raise it or rely on it.
 
 use kv_backup::snapshot::{Head, SavedAccess};
-use kv_client::{Client, ClusterStatus, ErrorKind};
+use kv_client::{Client, ErrorKind, admin::ClusterStatus};
 use kv_types::units::Warning;
 
 use super::catch_up::await_catch_up;

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use kv_client::{Client, ClusterStatus};
+use kv_client::{Client, admin::ClusterStatus};
 use kv_formats::jsonl::Object;
 use kv_types::health::Restart;
 use tokio::time::sleep;

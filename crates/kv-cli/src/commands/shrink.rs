@@ -1,6 +1,6 @@
 //! `members shrink`: removes the members that a smaller cluster no longer has, before their nodes are stopped.
 
-use kv_client::{Cluster, ClusterStatus, NodeReport};
+use kv_client::admin::{Cluster, ClusterStatus, NodeReport};
 use kv_types::show_name;
 
 use crate::failure::Failure;

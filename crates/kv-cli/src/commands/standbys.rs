@@ -3,7 +3,11 @@
 use std::{collections::BTreeMap, fmt};
 
 use futures::future::join_all;
-use kv_client::{Client, ClusterStatus, NodeReport, tools::own_summary};
+use kv_client::{
+    Client,
+    admin::{ClusterStatus, NodeReport},
+    tools::own_summary,
+};
 use kv_types::units::counted;
 use serde_json::Value;
 

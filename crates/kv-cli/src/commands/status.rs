@@ -4,7 +4,7 @@
 
 use std::time::Instant;
 
-use kv_client::{ClusterStatus, NodeReport, tools::Contact};
+use kv_client::admin::{ClusterStatus, Contact, NodeReport};
 use kv_formats::jsonl::Object;
 use kv_types::{NodeStatus, health::Health};
 

@@ -1,6 +1,9 @@
 //! `upgrade`: shows the nodes' releases, and raises the feature level to finish an upgrade.
 
-use kv_client::{ClusterStatus, NodeReport, tools::first_release};
+use kv_client::{
+    admin::{ClusterStatus, NodeReport},
+    tools::first_release,
+};
 use kv_formats::jsonl::Object;
 use serde_json::Value;
 
@@ -76,7 +79,7 @@ fn document(status: &ClusterStatus) -> Object {
 
 /// Returns the members that block the next level, with their reasons.
 pub(super) fn blockers(status: &ClusterStatus) -> Vec<Object> {
-    let blocker = |it: &kv_client::LevelBlocker| {
+    let blocker = |it: &kv_client::admin::LevelBlocker| {
         Object::new().with("id", it.id).with("reason", it.reason.as_str())
     };
     status.level_blocked.iter().map(blocker).collect()

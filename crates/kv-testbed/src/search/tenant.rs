@@ -11,7 +11,9 @@ use etcd_wire::{
 };
 use futures::{StreamExt as _, future::join_all, stream};
 use kv_client::{
-    Client, Permission, Relation, Secret, prefix,
+    Client, Relation,
+    admin::{Permission, Secret},
+    prefix,
     transaction::{each_of, put},
 };
 use kv_runtime::select;

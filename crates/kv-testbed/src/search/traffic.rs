@@ -218,7 +218,7 @@ pub(super) async fn compact(world: &World<'_>) {
     let root = world.root();
     while world.is_busy_after(world.plan.compaction_time).await {
         let revision = (world.ledger().revision - *random().pick(&[0, 0, 10])).max(Revision::FIRST);
-        match root.compact(revision).await {
+        match root.cluster().compact(revision).await {
             Ok(_) => world.count("compactions"),
             Err(error) => world.failed("a compaction", error),
         }

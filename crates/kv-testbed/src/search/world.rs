@@ -7,7 +7,11 @@ use std::{
     time::Duration,
 };
 
-use kv_client::{Client, ClientBuilder, Credentials, Permission, Secret, all};
+use kv_client::{
+    Client, ClientBuilder, Credentials,
+    admin::{Permission, Secret},
+    all,
+};
 use kv_runtime::{entropy, select};
 use kv_sim::{history::History, sim::random::Random};
 use kv_types::{Limit, LimitChange, Resource, Revision, Subject};

@@ -132,7 +132,7 @@ impl Put {
         self.lease_id(lease.id())
     }
 
-    /// Attaches the key to the lease with this id. For [tools](crate::tools).
+    /// Attaches the key to the lease with this id. [Example](crate::transaction::Operation::lease)
     pub const fn lease_id(mut self, id: LeaseId) -> Self {
         self.lifetime = Lifetime::Lease(id);
         self

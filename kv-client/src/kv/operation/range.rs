@@ -55,6 +55,7 @@ impl Cursor {
     }
 
     /// Returns the rest of the range. For [tools](crate::tools).
+    #[cfg(feature = "tools")]
     pub const fn rest(&self) -> &KeyRange {
         &self.rest
     }

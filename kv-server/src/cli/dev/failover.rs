@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_client::{Client, ClusterStatus};
+use kv_client::{Client, admin::ClusterStatus};
 use raft_core::NodeId;
 use tokio::time::Instant;
 

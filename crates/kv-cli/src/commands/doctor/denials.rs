@@ -1,6 +1,6 @@
 //! The recent denials, each with the grant that would permit it.
 
-use kv_client::ClusterStatus;
+use kv_client::admin::ClusterStatus;
 use kv_types::{ANONYMOUS, Denial, KeyRange, Lacking, METRICS, Permission, show_name};
 
 use super::Finding;

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
-use kv_client::{ClusterStatus, NodeReport, tools::Contact};
+use kv_client::admin::{ClusterStatus, Contact, NodeReport};
 use kv_formats::jsonl::Object;
 use kv_types::{
     BackupMode, BackupStatus, Limit, LimitUse, NodeDescription, NodeReply, Revision, Role, Survey,

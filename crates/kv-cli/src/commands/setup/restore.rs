@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_client::{Client, ErrorKind, all, tools::Contact};
+use kv_client::{Client, ErrorKind, admin::Contact, all};
 use kv_types::{IncarnationOrigin, RESTORE_MARKER, Revision};
 
 use super::file::Source;

@@ -245,7 +245,7 @@ impl RestoreJob {
         }
         // In the history, the deleted keys would count against the quota beside their new copies.
         let revision = self.kv.revision().await.map_err(Failure::Read)?;
-        match self.kv.compact(revision).await {
+        match self.kv.cluster().compact(revision).await {
             Err(error) if error.kind() != ErrorKind::Denied => Err(failed(error)),
             Ok(_) | Err(_) => Ok(()),
         }

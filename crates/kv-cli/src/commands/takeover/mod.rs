@@ -6,7 +6,7 @@ mod rejoin;
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
-use kv_client::{Client, Members, tools::Takeovers as _};
+use kv_client::{Client, admin::Members, tools::Takeovers as _};
 use kv_types::{
     takeover::{DataReport, Leases, MemberReport, TakeoverPlan},
     units::Warning,

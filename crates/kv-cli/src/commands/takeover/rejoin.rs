@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use kv_client::{
-    Client, ClusterStatus,
+    Client,
+    admin::ClusterStatus,
     tools::{Takeovers as _, witnesses},
 };
 use kv_types::{Role, takeover::MemberReport, units::show_duration};

@@ -7,7 +7,7 @@ mod status;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use kv_client::{ClusterStatus, NodeReport, tools::Contact};
+use kv_client::admin::{ClusterStatus, Contact, NodeReport};
 use kv_net::tls::{Authority, Holder, TlsError};
 use kv_types::{
     NAME_BYTES_MAX, is_valid_name,

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use kv_client::{ErrorKind, NodeReport};
+use kv_client::{ErrorKind, admin::NodeReport};
 use kv_net::tls::{Holder, Rotation, TlsError};
 use kv_types::{CertifiedClient, OwnCertificate, revocation::Revocation, show_name};
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kv_client::{ErrorKind, NodeReport};
+use kv_client::{ErrorKind, admin::NodeReport};
 use kv_formats::jsonl::Object;
 use kv_types::{CertifiedClient, from_unix_ms, revocation::Revocation, show_name};
 

@@ -1,18 +1,6 @@
 //! The command that starts a node that was added to an existing cluster.
 
 /// Returns the command line that starts a new member. `client` and `peer` are its registered addresses.
-///
-/// ```
-/// # kv_server::testing::run_on(3, async |cluster| {
-/// # let kv = cluster.client();
-/// use kv_client::join_command;
-///
-/// let (peer, client) = ("10.0.0.4:4331", "10.0.0.4:3331");
-/// let added = kv.cluster().add_learner(peer, client).await?;
-/// let command = join_command(added.id, "/var/lib/kv", client, peer, &added.cluster_id);
-/// assert_eq!(command[..4], ["kv-server", "run", "--id", "4"]);
-/// # Ok(()) });
-/// ```
 #[must_use]
 pub fn join_command(
     id: u64,

@@ -8,8 +8,8 @@ use kv_types::takeover::{DataReport, Leases, MemberReport, TakeoverPlan, Takeove
 use kv_types::{AccessBackup, Change, Limit, ManageRequest, RESTORE_MARKER, Role, calls};
 use tokio::time::{Instant, sleep};
 
+use super::lost_writes;
 use crate::admin::health::Contact;
-use crate::admin::lost_writes;
 use crate::admin::members::Members;
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};

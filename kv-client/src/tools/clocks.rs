@@ -7,8 +7,8 @@ use kv_types::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::cluster::{Cluster, STATUS_TIMEOUT};
-use super::survey::{Survey, ask};
+use crate::admin::cluster::{Cluster, STATUS_TIMEOUT};
+use crate::admin::survey::{Survey, ask};
 use crate::error::{Effect, Error, ErrorKind, Result};
 
 /// One reading of the voters' clocks, in milliseconds since the Unix epoch.
@@ -62,19 +62,19 @@ impl VoterClocks {
 }
 
 impl Cluster {
-    /// Reads the clocks of the voters. For [tools](crate::tools).
+    /// Reads the clocks of the voters.
     pub async fn clocks(&self) -> VoterClocks {
         let deadline = Instant::now() + self.client().default_timeout().min(STATUS_TIMEOUT);
         let agree = |survey: &Survey| VoterClocks::of(survey).majority_ms().is_some();
         VoterClocks::of(&Survey::run_until(self.client().directory(), deadline, agree).await)
     }
 
-    /// Returns the time in milliseconds since the Unix epoch, if any voter reports one. For [tools](crate::tools).
+    /// Returns the time in milliseconds since the Unix epoch, if any voter reports one.
     pub async fn unix_ms(&self) -> Option<u64> {
         self.clocks().await.best_ms()
     }
 
-    /// Returns the `/node.json` of a member. For [tools](crate::tools).
+    /// Returns the `/node.json` of a member.
     ///
     /// # Errors
     /// No node responds, or the user may neither operate the cluster nor read all keys.

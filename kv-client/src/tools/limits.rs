@@ -6,7 +6,7 @@ use crate::client::Client;
 use crate::error::{ErrorKind, Result};
 
 impl Client {
-    /// Returns all limits. For [tools](crate::tools).
+    /// Returns all limits.
     ///
     /// # Errors
     /// The request fails, or the user lacks the permission.
@@ -15,7 +15,6 @@ impl Client {
     }
 
     /// Returns a number that changes with the users, passwords, roles and limits, unless the nodes are too old for that.
-    /// For [tools](crate::tools).
     ///
     /// # Errors
     /// The request fails, or the user lacks the permission.
@@ -30,7 +29,7 @@ impl Client {
         }
     }
 
-    /// Returns the limits that the user may see, with their usage. For [tools](crate::tools).
+    /// Returns the limits that the user may see, with their usage.
     ///
     /// # Errors
     /// The request fails, or the user lacks the permission.
@@ -38,7 +37,7 @@ impl Client {
         self.manage(calls::limit_usage()).await
     }
 
-    /// Changes the limits. For [tools](crate::tools).
+    /// Changes the limits.
     ///
     /// # Errors
     /// The request fails, or the user lacks the permission.
@@ -46,7 +45,7 @@ impl Client {
         self.manage(calls::command(ManageRequest::ChangeLimits(change))).await
     }
 
-    /// Returns the report of each member, or the reason why there is none. For [tools](crate::tools).
+    /// Returns the report of each member, or the reason why there is none.
     ///
     /// # Errors
     /// The request fails, or the user lacks the permission.
