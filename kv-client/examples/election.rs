@@ -14,7 +14,7 @@ async fn main() -> kv_client::Result<()> {
     let kv = Client::from_env().await?;
     let me = std::process::id();
     let lock = kv.lock("example/leader").ttl(Duration::from_secs(3)).value(me.to_string());
-    let mut leaders = Box::pin(lock.watch_holder());
+    let mut leaders = lock.watch_holder().await?;
     drop(tokio::spawn(async move {
         while let Some(Ok(leader)) = leaders.next().await {
             let leader = leader.map(|leader| String::from_utf8_lossy(&leader.value).into_owned());

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use kv_client::{
-    Client, Result, WatchEvent, prefix,
+    Client, Conditional, Result, WatchEvent, prefix,
     transaction::{delete, key, put},
 };
 
@@ -49,16 +49,14 @@ pub(crate) async fn work(kv: &Client, ttl: Duration, perform: impl AsyncFn(&[u8]
             let is_unchanged = key(name).revision(job.mod_revision);
             let take = kv.txn().when([key(&claim).absent(), is_unchanged.clone()]);
             let taken = take.then([put(&claim, "").lease(&alive)]).commit().await?;
-            if !taken.succeeded {
-                continue;
-            }
+            let Conditional::Applied(taken) = taken else { continue };
             perform(&job.value).await;
             // A worker that was paused may have lost its claim. A job that was rewritten meanwhile stays in the queue.
             let is_mine = key(&claim).revision(taken.revision);
             let finish =
-                kv.txn().when([is_mine.clone(), is_unchanged]).then([delete(name), delete(&claim)]);
-            if !finish.commit().await?.succeeded {
-                kv.txn().when([is_mine]).then([delete(&claim)]).commit().await?;
+                kv.txn().when([is_mine, is_unchanged]).then([delete(name), delete(&claim)]);
+            if !finish.commit().await?.is_applied() {
+                drop(kv.delete(&claim).if_revision(taken.revision).await?);
             }
         }
     }

@@ -368,7 +368,7 @@ impl Client {
     /// use kv_client::transaction::{key, put};
     ///
     /// let done = kv.txn().when([key("job/1").absent()]).then([put("job/1", "mine")]).commit().await?;
-    /// assert!(done.succeeded);
+    /// assert!(done.is_applied());
     /// # Ok(()) });
     /// ```
     #[doc(alias("multi", "atomic"))]

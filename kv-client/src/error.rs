@@ -58,6 +58,8 @@ struct Inner {
     effect: Effect,
     message: String,
     hint: String,
+    /// Overrides what the kind implies.
+    is_retryable: Option<bool>,
     retry_after: Option<Duration>,
     oldest_revision: Option<Revision>,
     malformed_key: Option<Bytes>,
@@ -99,7 +101,8 @@ pub enum ErrorKind {
     /// The requested revision does not exist yet.
     FutureRevision,
     /// A condition failed that the caller required to hold
-    /// ([`Conditional::applied`](crate::Conditional::applied)), or an optimistic update met conflicts until its deadline.
+    /// ([`Conditional::applied`](crate::Conditional::applied)), or an optimistic update met conflicts until its deadline. Only the
+    /// latter is [retryable](Error::is_retryable).
     ConditionFailed,
     /// A stale read was refused: the node's data may be older than allowed.
     TooStale,
@@ -111,7 +114,7 @@ pub enum ErrorKind {
     NoSpace,
     /// The lease does not exist, or has expired.
     LeaseNotFound,
-    /// The lock that fences a write is no longer held.
+    /// The lock that fences a write is no longer held, or a waiter has lost its place in the queue.
     LockLost,
     /// A node sent an unexpected response, or no node has a protocol version in common with this client.
     Protocol,
@@ -125,6 +128,8 @@ pub enum ErrorKind {
     /// The request would exceed a limit on a prefix or a user, which `kvctl limit list` shows. For a rate,
     /// [`Error::retry_after`] tells when it would pass.
     LimitExceeded,
+    /// The [session](crate::Session::close) or the [client](crate::Client::close) was closed, and takes no more leases or locks.
+    Closed,
 }
 
 impl ErrorKind {
@@ -153,6 +158,7 @@ impl ErrorKind {
             Self::AnotherCluster => "another_cluster",
             Self::Denied => "denied",
             Self::LimitExceeded => "limit_exceeded",
+            Self::Closed => "closed",
         }
     }
 }
@@ -230,13 +236,14 @@ impl Error {
         self.inner.effect
     }
 
-    /// Returns whether a retry may succeed, without the risk of being applied twice. [Example](Self)
+    /// Returns whether the same call may succeed later, without anyone's intervention, and without the risk of being applied
+    /// twice. [Example](Self)
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         if self.inner.effect == Effect::Unknown {
             return false;
         }
-        match self.inner.kind {
+        self.inner.is_retryable.unwrap_or(match self.inner.kind {
             ErrorKind::NoLeader
             | ErrorKind::Unavailable
             | ErrorKind::Timeout
@@ -257,8 +264,15 @@ impl Error {
             | ErrorKind::Protocol
             | ErrorKind::Unsupported
             | ErrorKind::AnotherCluster
-            | ErrorKind::Denied => false,
-        }
+            | ErrorKind::Denied
+            | ErrorKind::Closed => false,
+        })
+    }
+
+    /// States whether a retry may succeed, for an error that is unusual for its kind.
+    pub(crate) fn retryable(mut self, is_retryable: bool) -> Self {
+        self.inner.is_retryable = Some(is_retryable);
+        self
     }
 
     /// Returns the retry delay that the cluster suggested, if any. [Example](Self)
@@ -320,6 +334,7 @@ impl Error {
                 effect,
                 message: message.into(),
                 hint: hint.into(),
+                is_retryable: None,
                 retry_after: None,
                 oldest_revision: None,
                 malformed_key: None,

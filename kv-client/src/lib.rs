@@ -122,7 +122,7 @@
 //!     .otherwise([get("job/1")])
 //!     .commit()
 //!     .await?;
-//! assert!(taken.succeeded);
+//! assert!(taken.is_applied());
 //!
 //! // Renames a job, whatever its current value.
 //! kv.transact(async |attempt| {

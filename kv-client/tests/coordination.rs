@@ -55,7 +55,7 @@ fn many_watches_do_not_block_writes() {
         let begin = kv.revision().await? + 1;
         let mut watching = tokio::task::JoinSet::new();
         for number in 0..600 {
-            let mut events = kv.watch(only(format!("quiet/{number}"))).from_revision(begin).open();
+            let mut events = kv.watch(only(format!("quiet/{number}"))).from_revision(begin).await?;
             watching.spawn(async move {
                 loop {
                     match events.next().await {
@@ -86,11 +86,12 @@ fn compacted_watch_reports_requested_revision() {
         let first = kv.put("job/1", "new").await?.revision;
         let last = kv.put("job/1", "done").await?.revision;
         kv.cluster().compact(last).await?;
-        let mut events = kv.watch(prefix("job/")).from_revision(first).open();
+        let mut events = kv.watch(prefix("job/")).from_revision(first).await?;
         let error = events.next().await.transpose().expect_err("it was compacted");
         assert_eq!(error.kind(), ErrorKind::Compacted);
         let text = format!("revision {first} was compacted; oldest readable is {last}");
         assert_eq!(error.to_string(), text);
+        assert!(error.hint().starts_with("read the keys again"), "{}", error.hint());
         Ok(())
     });
 }
@@ -106,7 +107,7 @@ fn range_in_transaction_returns_a_cursor() {
         let Some(OperationResult::Transaction(inner)) = done.results.into_iter().next() else {
             return Err("expected a transaction".into());
         };
-        let Some(OperationResult::Page(page)) = inner.results.into_iter().next() else {
+        let Some(OperationResult::Page(page)) = inner.applied()?.results.into_iter().next() else {
             return Err("expected a range".into());
         };
         let rest = kv.range(all()).from(page.next.ok_or("there is more")?).await?;

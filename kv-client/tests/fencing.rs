@@ -29,7 +29,7 @@ fn fenced_writes_have_the_results_of_plain_ones() {
             let failing = txn.clone().when([key("job/3").absent()]).otherwise([get("job/3")]);
             assert_eq!(failing.clone().fenced_by(&guard).commit().await?, failing.commit().await?);
             let done = txn.then([put("job/3", "done")]).fenced_by(&guard).commit().await?;
-            assert_eq!((done.succeeded, done.revision), (true, kv.revision().await?));
+            assert_eq!(done.revision, kv.revision().await?);
         }
 
         let deleted = kv.delete(prefix("job/")).fenced_by(&guard).await?;
@@ -43,21 +43,25 @@ fn former_holder_changes_nothing() {
     run(async |kv| {
         let former = kv.lock("jobs").acquire().await?;
         kv.delete(prefix("__lock/")).await?;
-        let _successor = kv.lock("jobs").acquire().await?;
+        let successor = kv.lock("jobs").acquire().await?;
         let written = kv.put("job/1", "new").await?;
 
-        let txn = kv.txn().then([put("a", "")]).otherwise([put("b", "")]).fenced_by(&former);
+        let txn =
+            kv.txn().when([]).then([put("a", "")]).otherwise([put("b", "")]).fenced_by(&former);
         let errors = [
             kv.delete("job/1").fenced_by(&former).await.err(),
             kv.delete("job/1").if_value("new").fenced_by(&former).await.err(),
             kv.delete("job/1").if_value("other").fenced_by(&former).await.err(),
             kv.delete(prefix("job/")).fenced_by(&former).await.err(),
             kv.delete(prefix("job/")).fenced_by(&former).in_batches().await.err(),
+            kv.put("job/1", "").fenced_by(&former).fenced_by(&successor).await.err(),
+            kv.delete("job/1").fenced_by(&former).fenced_by(&successor).await.err(),
+            txn.clone().fenced_by(&successor).commit().await.err(),
             txn.clone().commit().await.err(),
             txn.in_order().commit().await.err(),
         ];
         let errors = errors.map(|error| error.map(|error| (error.kind(), error.effect())));
-        assert_eq!(errors, [Some((ErrorKind::LockLost, Effect::None)); 7]);
+        assert_eq!(errors, [Some((ErrorKind::LockLost, Effect::None)); 10]);
         assert_eq!(kv.revision().await?, written.revision);
         Ok(())
     });

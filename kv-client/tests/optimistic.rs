@@ -26,8 +26,8 @@ fn assert_gave_up(error: &kv_client::Error, attempts: u32) {
     // On a stalled machine, the deadline can interrupt the last request.
     if !matches!(error.kind(), ErrorKind::Timeout | ErrorKind::OutcomeUnknown) {
         assert_eq!(
-            (error.kind(), error.effect()),
-            (ErrorKind::ConditionFailed, Effect::None),
+            (error.kind(), error.effect(), error.is_retryable()),
+            (ErrorKind::ConditionFailed, Effect::None, true),
             "{error}"
         );
     }

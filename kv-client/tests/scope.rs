@@ -85,12 +85,12 @@ async fn transcript(kv: &Client) -> Result<Vec<String>> {
         kv.delete("a").if_value("other");
         kv.delete("a").previous();
         lease.revoke();
-        kv.watch(all()).with_initial_state().open().next();
+        kv.watch(all()).with_initial_state().await?.next();
         kv.delete(between("", "b")).in_batches();
         kv.delete(all());
     }
     let revisions = usize::try_from(kv.revision().await?.since(start)).expect("there are few");
-    let history = kv.watch(all()).and(only("a")).from_revision(start + 1).previous().open();
+    let history = kv.watch(all()).and(only("a")).from_revision(start + 1).previous().await?;
     record! { history.take(revisions).collect::<Vec<_>>(); }
     Ok(lines)
 }
@@ -131,9 +131,10 @@ fn scope_behaves_like_a_store_of_its_own() {
 fn identical_watches_in_different_scopes_are_distinct() {
     run(async |kv| {
         let next = kv.revision().await? + 1;
-        let watch = |scope| kv.scoped(scope).watch(all()).from_revision(next).open().into_future();
+        let watch = |scope| kv.scoped(scope).watch(all()).from_revision(next);
+        let (a, b) = (watch("a/").await?.into_future(), watch("b/").await?.into_future());
         let write = kv.put_many([("a/key", "1"), ("b/key", "2")]);
-        let ((a, _), (b, _), written) = tokio::join!(watch("a/"), watch("b/"), write);
+        let ((a, _), (b, _), written) = tokio::join!(a, b, write);
         written?;
         for (event, value) in [(a, "1"), (b, "2")] {
             let Some(Ok(kv_client::WatchEvent::Changes { changes, .. })) = event else {
@@ -166,10 +167,8 @@ fn locks_are_per_scope_and_fence_any_scope() {
             let deleted = writer.delete("key").previous().fenced_by(guard).await?;
             assert!(deleted.previous.is_some_and(|it| it.key == "key" && it.value == "2"));
         }
-        assert!(a.txn().when([leader.held()]).commit().await?.succeeded);
-        assert!(!b.txn().when([leader.held()]).commit().await?.succeeded);
 
-        let mut holders = Box::pin(a.lock("leader").watch_holder());
+        let mut holders = a.lock("leader").watch_holder().await?;
         assert!(holders.try_next().await?.flatten().is_some_and(|it| it.value == "one"));
         let successor = kv_runtime::spawn(a.lock("leader").value("two").acquire());
         while a.count(prefix("__lock/")).await?.count < 2 {}

@@ -48,10 +48,9 @@ spawnable! { |kv, key, keys|
     kv.range(prefix(key));
     kv.range(prefix(key)).stream().next();
     kv.count(prefix(key));
-    kv.watch(prefix(key)).open().next();
+    kv.watch(prefix(key)).await?.next();
     kv.revision();
     kv.cluster().compact(Revision(2));
-    kv.raise_revision(Revision(2));
     kv.exists(key);
     kv.increment(key, 1);
     kv.get_many(keys);
@@ -62,11 +61,11 @@ spawnable! { |kv, key, keys|
 
     kv.txn().then(keys.iter().map(|it| transaction::put(it, key))).commit();
     kv.transact(async |attempt| attempt.range(prefix("constant")).await);
-    {
+    async {
         let not_clone = kv.lock(key).acquire().await?;
-        kv.transact(async move |attempt| attempt.get(format!("{not_clone:?}")).await)
+        kv.transact(async |attempt| attempt.get(format!("{not_clone:?}")).await).await
     };
-    kv.transact_scoped(async |attempt| {
+    kv.transact(async |attempt| {
         for other in keys {
             attempt.get(other).await?;
         }
@@ -88,7 +87,7 @@ spawnable! { |kv, key, keys|
     kv.keep_alive(&[LeaseId(1)]);
     kv.leases();
     kv.lock(key).holder();
-    Box::pin(kv.lock(key).watch_holder()).next();
+    kv.lock(key).watch_holder().await?.next();
     kv.lock(key).try_acquire();
     kv.delete(prefix(key)).fenced_by(&kv.lock(key).acquire().await?).in_batches();
     kv.lock(key).acquire().await?.lost();
@@ -138,7 +137,7 @@ spawnable! { |kv, key, keys|
     kv.typed(key).with_ttl(Duration::MAX).fenced_by(&kv.lock(key).acquire().await?).put(key, &keys[0]);
     async {
         let (texts, guard) = (kv.typed::<String>(key), kv.lock(key).acquire().await?);
-        kv.transact_scoped(async |attempt| {
+        kv.transact(async |attempt| {
             let mut texts = attempt.fenced_by(&guard).typed(&texts);
             texts.list().await?;
             let text = texts.get(key).await?.unwrap_or_default();
@@ -149,7 +148,7 @@ spawnable! { |kv, key, keys|
     kv.typed::<String>(key).cache().await?.changed();
     kv.typed::<String>(key).cache().await?.sync();
     kv.typed::<String>(key).cache().await?.wait_for_revision(Revision(2));
-    Box::pin(kv.typed::<String>(key).watch()).next();
+    kv.typed::<String>(key).watch().await?.next();
 }
 
 #[test]

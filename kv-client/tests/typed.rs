@@ -34,7 +34,7 @@ fn watch_reports_each_malformed_value_and_delivers_the_rest() {
     run(async |kv| {
         let kv = kv.scoped("app/");
         kv.put_many([("n/api", "100"), ("n/empty", ""), ("n/typo", "1O")]).await?;
-        let mut events = pin!(kv.typed::<u32>("n/").watch());
+        let mut events = pin!(kv.typed::<u32>("n/").watch().await?);
         expect_events(&mut events, &["bad empty", "bad typo", "all api=100"]).await;
 
         kv.put_many([("n/api", "-1"), ("n/typo", "10")]).await?;
@@ -48,7 +48,7 @@ fn watch_reports_each_malformed_value_and_delivers_the_rest() {
 fn watch_keeps_intact_values_after_compaction() {
     run(async |kv| {
         kv.put("n/a", "1").await?;
-        let mut events = pin!(kv.typed::<u32>("n/").watch());
+        let mut events = pin!(kv.typed::<u32>("n/").watch().await?);
         expect_events(&mut events, &["all a=1"]).await;
 
         kv.put("n/a", "one").await?;

@@ -170,7 +170,7 @@ fn success_of_an_overtaken_attempt_is_returned() {
         let before = cluster.client_of(former).put("other", "").await?.revision;
         cluster.network().cut(leader, former);
         let compact = async {
-            other.watch(prefix("key")).from_revision(before + 1).open().next().await;
+            other.watch(prefix("key")).from_revision(before + 1).await?.next().await;
             other.cluster().compact(other.put("other", "").await?.revision).await
         };
         let heal = async {
@@ -282,7 +282,8 @@ fn spread_watches_leave_a_partitioned_node() {
         cluster.client_of(leader).put_many(keys.iter().map(|key| (key, ""))).await?;
         let began = Instant::now();
         let watches = keys.iter().map(async |key| {
-            let mut events = kv.watch(prefix(key)).from_revision(revision).open();
+            let mut events =
+                kv.watch(prefix(key)).from_revision(revision).await.expect("it starts");
             while !matches!(events.next().await, Some(Ok(WatchEvent::Changes { .. }))) {}
         });
         tokio::time::timeout(Duration::from_secs(90), join_all(watches)).await?;

@@ -205,6 +205,7 @@ fn code_of(error: &Error) -> u8 {
         | ErrorKind::TooStale
         | ErrorKind::Storage
         | ErrorKind::Protocol
+        | ErrorKind::Closed
         | ErrorKind::AnotherCluster => 3,
         // The enum is non-exhaustive. clippy reports a variant that is missing above.
         _ => 3,

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
-use kv_types::{Compare, KeyValue, Relation, Revision};
+use kv_types::{KeyValue, Relation, Revision};
 
 use crate::client::Client;
 use crate::coordination::fence::Fence;
@@ -25,8 +25,11 @@ use crate::coordination::lock_kind::{Kind, Queue, is_free_for_etcd, rivals, wait
 use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::kv::feed::retry_transient;
 use crate::kv::keys::{IntoBytes, check_key, prefix};
-use crate::kv::transaction::{OperationResult, get, key, put};
 use crate::kv::watch::WatchEvent;
+use crate::kv::{
+    operation::Conditional,
+    transaction::{Committed, OperationResult, get, key, put},
+};
 
 /// The default time that a lock stays held after its holder disappears.
 const TTL: Duration = Duration::from_secs(10);
@@ -121,7 +124,7 @@ impl Lock {
     /// let holder = kv.lock("leader").holder().await?.ok_or("no leader")?;
     /// assert_eq!((&*holder.value, holder.fence), (&b"10.0.0.7:80"[..], leader.fence()));
     ///
-    /// let mut leaders = kv.lock("leader").watch_holder();
+    /// let mut leaders = kv.lock("leader").watch_holder().await?;
     /// assert_eq!(leaders.next().await.transpose()?, Some(Some(holder)));
     /// leader.release().await?;
     /// assert_eq!(leaders.next().await.transpose()?, Some(None));
@@ -157,11 +160,17 @@ impl Lock {
     }
 
     /// Streams the current holder of the lock, then every new one. Ends after the first error. [Example](Self::value)
-    pub fn watch_holder(&self) -> impl Stream<Item = Result<Option<Holder>>> + Send + use<> {
+    ///
+    /// # Errors
+    /// Any read error.
+    pub async fn watch_holder(
+        &self,
+    ) -> Result<impl Stream<Item = Result<Option<Holder>>> + Send + use<>> {
         let queue = self.queue();
-        let events = self.client.watch(prefix(&queue.prefix)).with_initial_state().resync().open();
+        let events = self.client.watch(prefix(&queue.prefix)).with_initial_state().resync().await?;
         let mut observed = QueueView { queue, entries: BTreeMap::new(), reported: None };
-        events.filter_map(move |event| ready(event.map(|event| observed.learn(event)).transpose()))
+        Ok(events
+            .filter_map(move |event| ready(event.map(|event| observed.learn(event)).transpose())))
     }
 
     fn queue(&self) -> Queue {
@@ -387,24 +396,6 @@ impl LockGuard {
         }
     }
 
-    /// Returns the condition that the lock is still held. Its key is relative to the [scope](Client::scoped) of the lock, so
-    /// it never holds in another scope; [`Txn::fenced_by`](crate::kv::transaction::Txn::fenced_by) works in all.
-    ///
-    /// ```
-    /// # kv_server::testing::run(async |kv| {
-    /// use kv_client::transaction::{delete, put};
-    ///
-    /// kv.put("job/1", "new").await?;
-    /// let guard = kv.lock("jobs").acquire().await?;
-    /// let done = [delete("job/1"), put("done/1", "by us")];
-    /// assert!(kv.txn().when([guard.held()]).then(done).commit().await?.succeeded);
-    /// # Ok(()) });
-    /// ```
-    #[must_use]
-    pub fn held(&self) -> Compare {
-        key(&self.entry).created_is(Relation::Equal, self.fence)
-    }
-
     pub(crate) fn to_fence(&self) -> Fence {
         let held = key(self.client.full_key(&self.entry)).created_is(Relation::Equal, self.fence);
         Fence::new(held, self.lost_error())
@@ -457,7 +448,9 @@ impl LockGuard {
             Err(error) if has_twin && error.kind() == ErrorKind::LimitExceeded => join(None).await,
             created => created,
         }?;
-        self.fence = match created.results.first() {
+        let (Conditional::Applied(Committed { results, .. })
+        | Conditional::Refused { current: results, .. }) = created;
+        self.fence = match results.first() {
             Some(OperationResult::Written(written)) => written.revision,
             Some(OperationResult::Found(Some(found))) => found.create_revision,
             _ => {

@@ -19,6 +19,9 @@ use crate::{
 /// If nothing changes, a node responds after this time, to show that it is alive.
 const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The hint for a watch whose next changes were compacted.
+const MISSED_HINT: &str = "read the keys again, and watch from that read; a watch from the oldest revision would miss changes";
+
 /// A step of a feed. Each brings it up to `revision`.
 pub(crate) enum Update {
     /// All keys of the ranges, in order.
@@ -30,8 +33,6 @@ pub(crate) enum Update {
 /// What a feed delivers next.
 #[derive(Clone, Copy)]
 enum Position {
-    /// It has not started.
-    Unknown,
     /// The revision at which it has started, without changes.
     Started(Revision),
     /// The state at a revision, or else the current one.
@@ -51,9 +52,10 @@ pub(crate) struct Feed {
 }
 
 impl Feed {
+    /// Creates a feed that begins with the current state.
     pub(crate) fn new(watch: Watch) -> Self {
         let cluster = watch.client.directory().cluster_number();
-        Self { watch, position: Position::Unknown, cluster, is_established: false }
+        Self { watch, position: Position::State(None), cluster, is_established: false }
     }
 
     #[cfg(feature = "typed")]
@@ -66,7 +68,7 @@ impl Feed {
         self.position = Position::After(revision);
     }
 
-    /// Chooses the first revision, within the client's timeout.
+    /// Chooses the first revision as the watch requests, within the client's timeout.
     pub(crate) async fn start(&mut self) -> Result<()> {
         (self.position, self.cluster) = self.locate().await?;
         Ok(())
@@ -100,10 +102,6 @@ impl Feed {
     ) -> Result<Update> {
         loop {
             let update = match self.position {
-                Position::Unknown => {
-                    (self.position, self.cluster) = retry_transient(|| self.locate()).await?;
-                    continue;
-                }
                 Position::Started(revision) => Update::Changes { revision, changes: Vec::new() },
                 Position::State(revision) => self.read_state(revision).await?,
                 Position::After(after) => {
@@ -145,7 +143,7 @@ impl Feed {
                 // The nodes report the revision before the requested one.
                 Some(oldest) => {
                     let wanted = Fault::Compacted { requested: after + 1, oldest };
-                    Error::from_wire(&wanted, Effect::None)
+                    Error::from_wire(&wanted, Effect::None).with_hint(MISSED_HINT)
                 }
                 None => error,
             }),

@@ -98,7 +98,7 @@ impl Client {
     pub async fn increment(&self, key: impl IntoBytes, by: i64) -> Result<i64> {
         let key = key.into_bytes();
         let shown = self.full_key(&key);
-        self.transact(async move |attempt| {
+        self.transact(async |attempt| {
             let last = match attempt.get(&key).await? {
                 None => 0,
                 Some(value) => {

@@ -67,7 +67,8 @@ impl Retries {
             ErrorKind::ConditionFailed,
             Effect::None,
             format!("conflicts with other writes for {:?}", self.client.default_timeout()),
-            "raise the timeout, or reduce concurrent writes to the same keys",
+            "try again, raise the timeout, or reduce concurrent writes to the same keys",
         )
+        .retryable(true)
     }
 }

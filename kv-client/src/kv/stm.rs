@@ -235,47 +235,20 @@ impl Client {
     /// body runs again, after a pause. One [timeout](Self::with_timeout) covers all runs. It does not interrupt the body's own
     /// code, but once it has passed, nothing more is read or written.
     ///
-    /// In a spawned task, the body must own what it captures (`async move`), or the compiler reports that an implementation
-    /// "is not general enough". To borrow there, use [`transact_scoped`](Self::transact_scoped). To fail with an error type of
-    /// your own, use [`try_transact`](Self::try_transact).
+    /// The body is cloned for each run, so let it borrow what it uses. To fail with an error type of your own, use
+    /// [`try_transact`](Self::try_transact).
     ///
     /// # Errors
-    /// The error that the body returns; [`ConditionFailed`](crate::ErrorKind::ConditionFailed) if there was a conflict every
-    /// time; or any read or write error.
-    pub async fn transact<T>(&self, body: impl AsyncFn(&mut Attempt) -> Result<T>) -> Result<T> {
-        self.transact_scoped(&body).await
-    }
-
-    /// Runs a transaction like [`transact`](Self::transact), with a body that may borrow local variables even in a spawned
-    /// task. The body is cloned for each attempt, which only copies its references.
-    ///
-    /// ```
-    /// # kv_server::testing::run(async |kv| {
-    /// let (from, to) = (String::from("drafts/1"), String::from("posts/1"));
-    /// let task = tokio::spawn(async move {
-    ///     kv.transact_scoped(async |attempt| {
-    ///         if let Some(text) = attempt.get(&from).await? {
-    ///             attempt.put(&to, text);
-    ///             attempt.delete(&from);
-    ///         }
-    ///         Ok(())
-    ///     })
-    ///     .await
-    /// });
-    /// task.await.expect("no panic")?;
-    /// # Ok(()) });
-    /// ```
-    ///
-    /// # Errors
-    /// The same as [`transact`](Self::transact).
-    pub async fn transact_scoped<T>(
+    /// The error that the body returns; a [retryable](Error::is_retryable) [`ConditionFailed`](ErrorKind::ConditionFailed) if
+    /// there was a conflict every time; or any read or write error.
+    pub async fn transact<T>(
         &self,
         body: impl AsyncFnOnce(&mut Attempt) -> Result<T> + Clone,
     ) -> Result<T> {
         self.try_transact(body).await
     }
 
-    /// Runs a transaction like [`transact_scoped`](Self::transact_scoped), with a body that returns your own error type. If the
+    /// Runs a transaction like [`transact`](Self::transact), with a body that returns your own error type. If the
     /// body fails, nothing is written, and it is not retried. The store's errors are converted with [`From`].
     ///
     /// ```

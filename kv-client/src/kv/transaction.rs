@@ -19,7 +19,7 @@ use crate::coordination::lease::Lease;
 use crate::coordination::lock::LockGuard;
 use crate::error::{Effect, Result, mismatch};
 use crate::kv::keys::IntoBytes;
-use crate::kv::operation::{Cursor, Deleted, Page, Written};
+use crate::kv::operation::{Conditional, Cursor, Deleted, Page, Written};
 use crate::kv::txn_ordered::{convert_results, ordered};
 
 /// The subject of a condition: a key, or each key of a range.
@@ -41,7 +41,7 @@ use crate::kv::txn_ordered::{convert_results, ordered};
 ///     job().lease(kv_client::LeaseId::NONE),
 ///     key("job/2").absent(),
 /// ];
-/// assert!(kv.txn().when(known).commit().await?.succeeded);
+/// assert!(kv.txn().when(known).commit().await?.is_applied());
 /// # Ok(()) });
 /// ```
 #[derive(Clone, Debug)]
@@ -65,7 +65,7 @@ pub fn key(key: impl IntoBytes) -> Subject {
 /// kv.put("job/2", "done").await?;
 /// let all_done = each_of(prefix("job/")).value("done");
 /// let done = kv.txn().when([all_done]).then([put("report", "all done")]).commit().await?;
-/// assert!(done.succeeded);
+/// assert!(done.is_applied());
 /// # Ok(()) });
 /// ```
 #[must_use]
@@ -323,12 +323,14 @@ fn transaction(
     }
 }
 
-/// A transaction. Created by [`Client::txn`]; nothing happens until [`commit`](Self::commit) is awaited.
+/// A transaction. Created by [`Client::txn`]; nothing happens until it is committed.
+///
+/// Once it [has conditions](Self::when), it is a `Txn<true>`, which can be refused, so its `commit` returns an [`Outcome`].
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
 /// use std::time::Duration;
-/// use kv_client::transaction::{get, key, put};
+/// use kv_client::{Conditional, transaction::{get, key, put}};
 ///
 /// kv.put("job/1", "hers").await?;
 /// let taken = kv
@@ -339,13 +341,13 @@ fn transaction(
 ///     .timeout(Duration::from_secs(1))
 ///     .commit()
 ///     .await?;
-/// assert!(!taken.succeeded);
-/// assert!(taken.results[0].found().is_some_and(|job| job.value == "hers"));
+/// let Conditional::Refused { current, .. } = taken else { return Err("it is hers".into()) };
+/// assert!(current[0].found().is_some_and(|job| job.value == "hers"));
 /// # Ok(()) });
 /// ```
 #[must_use = "nothing happens before it is committed"]
 #[derive(Clone, Debug)]
-pub struct Txn {
+pub struct Txn<const HAS_CONDITIONS: bool = false> {
     client: Client,
     transaction: Transaction,
     in_order: bool,
@@ -353,13 +355,16 @@ pub struct Txn {
     timeout: Option<Duration>,
 }
 
-/// The result of a transaction.
+/// The result of a transaction with conditions. If it was refused, it has the results of [`otherwise`](Txn::otherwise).
 ///
 /// [Example](Txn)
+pub type Outcome = Conditional<Committed, Vec<OperationResult>>;
+
+/// The result of a transaction whose conditions held, or that has none.
+///
+/// [Example](Operation)
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Committed {
-    /// True if all conditions held.
-    pub succeeded: bool,
     /// The revision of its writes; if it wrote nothing, the current revision of the store.
     pub revision: Revision,
     /// The results of the operations that were applied, in their order.
@@ -395,7 +400,7 @@ pub enum OperationResult {
     /// The result of [`count`].
     Count(u64),
     /// The result of [`either`].
-    Transaction(Committed),
+    Transaction(Outcome),
 }
 
 impl OperationResult {
@@ -420,21 +425,45 @@ impl Txn {
         }
     }
 
-    /// Adds conditions, which must all hold. [Example](Self)
-    pub fn when(mut self, comparisons: impl IntoIterator<Item = Compare>) -> Self {
-        self.transaction.when.extend(comparisons);
+    /// Applies the transaction. When it returns, its writes are on disk on a majority of the nodes. If the future is dropped
+    /// after it was first polled, the transaction may or may not take effect, but only once, and only as a whole.
+    /// [Example](Operation)
+    ///
+    /// # Errors
+    /// [`BadInput`](crate::ErrorKind::BadInput) if a key is written twice; [`LeaseNotFound`](crate::ErrorKind::LeaseNotFound);
+    /// [`TooLarge`](crate::ErrorKind::TooLarge); or any write error.
+    pub async fn commit(self) -> Result<Committed> {
+        self.send().await?.applied()
+    }
+}
+
+impl Txn<true> {
+    /// Adds operations to apply if a condition fails. [Example](Self)
+    pub fn otherwise(mut self, operations: impl IntoIterator<Item = Operation>) -> Self {
+        self.transaction.otherwise.extend(operations.into_iter().map(|it| it.0));
         self
+    }
+
+    /// Checks the conditions, and applies one of the two lists, like a transaction without conditions. [Example](Self)
+    ///
+    /// # Errors
+    /// The same as without conditions. A failed condition is not an error.
+    pub async fn commit(self) -> Result<Outcome> {
+        self.send().await
+    }
+}
+
+impl<const HAS_CONDITIONS: bool> Txn<HAS_CONDITIONS> {
+    /// Adds conditions, which must all hold. [Example](Self)
+    pub fn when(self, comparisons: impl IntoIterator<Item = Compare>) -> Txn<true> {
+        let Self { client, mut transaction, in_order, fence, timeout } = self;
+        transaction.when.extend(comparisons);
+        Txn { client, transaction, in_order, fence, timeout }
     }
 
     /// Adds operations to apply if all conditions hold. [Example](Self)
     pub fn then(mut self, operations: impl IntoIterator<Item = Operation>) -> Self {
         self.transaction.then.extend(operations.into_iter().map(|it| it.0));
-        self
-    }
-
-    /// Adds operations to apply if a condition fails. [Example](Self)
-    pub fn otherwise(mut self, operations: impl IntoIterator<Item = Operation>) -> Self {
-        self.transaction.otherwise.extend(operations.into_iter().map(|it| it.0));
         self
     }
 
@@ -462,7 +491,8 @@ impl Txn {
     }
 
     /// Runs the transaction only if this lock is still held. Otherwise neither list of operations is applied, and the commit
-    /// fails with [`LockLost`](crate::ErrorKind::LockLost). The check takes one level of nesting.
+    /// fails with [`LockLost`](crate::ErrorKind::LockLost). The check takes one level of nesting. After several
+    /// calls, all of the locks must be held.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -473,7 +503,7 @@ impl Txn {
     /// # Ok(()) });
     /// ```
     pub fn fenced_by(mut self, guard: &LockGuard) -> Self {
-        self.fence = Some(guard.to_fence());
+        guard.to_fence().add_to(&mut self.fence);
         self
     }
 
@@ -483,14 +513,7 @@ impl Txn {
         self
     }
 
-    /// Applies the transaction. When it returns, its writes are on disk on a majority of the nodes. If the future is dropped
-    /// after it was first polled, the transaction may or may not take effect, but only once, and only as a whole.
-    /// [Example](Self)
-    ///
-    /// # Errors
-    /// [`BadInput`](crate::ErrorKind::BadInput) if a key is written twice; [`LeaseNotFound`](crate::ErrorKind::LeaseNotFound);
-    /// [`TooLarge`](crate::ErrorKind::TooLarge); or any write error. A failed condition is not an error.
-    pub async fn commit(self) -> Result<Committed> {
+    async fn send(self) -> Result<Outcome> {
         let operation = match self.in_order {
             true => WriteOperation::Ordered(ordered(&self.transaction)),
             false => WriteOperation::Transaction(self.transaction.clone()),
@@ -499,21 +522,21 @@ impl Txn {
             Response::Transaction { revision, result } if self.in_order => {
                 let result = convert_results(&self.transaction, result.into_inner())
                     .ok_or_else(|| mismatch(Effect::Unknown))?;
-                committed(revision, result, &self.transaction)
+                outcome(revision, result, &self.transaction)
             }
             Response::Transaction { revision, result } => {
-                committed(revision, result.into_inner(), &self.transaction)
+                outcome(revision, result.into_inner(), &self.transaction)
             }
             _ => Err(mismatch(Effect::Unknown)),
         }
     }
 }
 
-fn committed(
+fn outcome(
     revision: Revision,
     result: TransactionResult,
     request: &Transaction,
-) -> Result<Committed> {
+) -> Result<Outcome> {
     let operations = if result.succeeded { &request.then } else { &request.otherwise };
     let results = result.results.into_iter().zip(operations).map(|(response, operation)| {
         Ok(match response {
@@ -538,16 +561,16 @@ fn committed(
                 let TransactionOperation::Transaction(nested) = operation else {
                     return Err(mismatch(Effect::Unknown));
                 };
-                OperationResult::Transaction(committed(revision, result.into_inner(), nested)?)
+                OperationResult::Transaction(outcome(revision, result.into_inner(), nested)?)
             }
             _ => {
                 return Err(mismatch(Effect::Unknown));
             }
         })
     });
-    Ok(Committed {
-        succeeded: result.succeeded,
-        revision,
-        results: results.collect::<Result<_>>()?,
+    let results = results.collect::<Result<_>>()?;
+    Ok(match result.succeeded {
+        true => Conditional::Applied(Committed { revision, results }),
+        false => Conditional::Refused { revision, current: results },
     })
 }

@@ -13,6 +13,7 @@ use kv_types::{Change, KeyRange, KeyValue, Revision};
 
 use crate::client::Client;
 use crate::error::{ErrorKind, Result};
+use crate::kv::consistency::Consistency;
 use crate::kv::feed::{Feed, Update, retry_transient};
 use crate::kv::history::Point;
 use crate::kv::keys::only;
@@ -137,10 +138,12 @@ impl Client {
             |found: Option<&KeyValue>| found.is_some_and(|it| it.create_revision == created);
         let mut feed = Feed::new(self.watch(only(key)));
         loop {
-            feed.skip_to(retry_transient(|| self.revision()).await?);
-            if !is_same_key(retry_transient(|| self.get(key).into_future()).await?.as_ref()) {
+            let read = self.get(key).consistency(Consistency::Linearizable).with_revision();
+            let read = retry_transient(|| read.clone().into_future()).await?;
+            if !is_same_key(read.found.as_ref()) {
                 return Ok(());
             }
+            feed.skip_to(read.revision);
             loop {
                 match feed.next().await {
                     Ok(Update::Changes { changes, .. })
@@ -232,26 +235,6 @@ impl Watch {
         self.settled = revision;
         self
     }
-
-    /// Returns the stream without a request, and waits out any outage when that is first polled. The watch starts only then, so
-    /// it misses the changes in between unless it has a [revision](Self::from_revision) or an
-    /// [initial state](Self::with_initial_state). Prefer to await the watch.
-    ///
-    /// ```
-    /// # kv_server::testing::run(async |kv| {
-    /// use futures::StreamExt as _;
-    /// use kv_client::{WatchEvent, prefix};
-    ///
-    /// let mut events = kv.watch(prefix("job/")).with_initial_state().open();
-    /// kv.put("job/1", "new").await?;
-    /// let first = events.next().await.transpose()?;
-    /// assert!(matches!(first, Some(WatchEvent::State { items, .. }) if items.len() == 1));
-    /// # Ok(()) });
-    /// ```
-    #[must_use]
-    pub fn open(self) -> WatchStream {
-        WatchStream::new(Feed::new(self))
-    }
 }
 
 impl IntoFuture for Watch {
@@ -272,6 +255,7 @@ type Step = BoxFuture<'static, (Feed, Result<Update>)>;
 /// The events of a watch. Created by awaiting a [`Watch`].
 ///
 /// [Example](Watch)
+#[must_use = "the watch ends when this is dropped"]
 pub struct WatchStream {
     ready: VecDeque<WatchEvent>,
     next: Option<Step>,

@@ -81,7 +81,8 @@ impl Incompatible {
                 Effect::None,
                 failure.clone(),
                 "the node is up, but TLS failed: check the CA and the client certificate (--tls-ca, --tls-cert, --tls-key)",
-            ),
+            )
+            .retryable(false),
             Self::Cluster { .. } => Error::new(
                 ErrorKind::AnotherCluster,
                 Effect::None,
@@ -137,7 +138,7 @@ mod tests {
         for number in 0..5 {
             kv.put("key", number.to_string()).await?;
         }
-        let mut watch = kv.watch(prefix("key")).from_revision(Revision(7)).open();
+        let mut watch = kv.watch(prefix("key")).from_revision(Revision(7)).await?;
         fake.script(1, [Act::Never]);
         assert!(watch.next().now_or_never().is_none(), "nothing has happened");
         // The paused clock advances only when all tasks are idle, so the node has the request afterwards.

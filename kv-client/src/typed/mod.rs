@@ -255,7 +255,9 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
             .otherwise([get(&key)])
             .commit()
             .await?;
-        let found = match done.results.into_iter().next() {
+        let (Conditional::Applied(crate::transaction::Committed { results, .. })
+        | Conditional::Refused { current: results, .. }) = done;
+        let found = match results.into_iter().next() {
             Some(OperationResult::Written(written)) => return Ok(Some(written.revision)),
             Some(OperationResult::Found(Some(found))) if found.mod_revision == old.revision => {
                 found
@@ -382,7 +384,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     ///
     /// let ages = kv.typed::<u32>("age/");
     /// ages.put("Ada", &36).await?;
-    /// let mut events = pin!(ages.watch());
+    /// let mut events = pin!(ages.watch().await?);
     /// assert!(matches!(events.next().await, Some(Ok(TypedEvent::All(all))) if all.len() == 1));
     ///
     /// kv.put("age/Bob", "forty").await?; // A client that writes another type.
@@ -391,18 +393,23 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     /// assert!(matches!(events.next().await, Some(Ok(TypedEvent::Put(bob))) if bob.value == 40));
     /// # Ok(()) });
     /// ```
-    pub fn watch(&self) -> impl Stream<Item = Result<TypedEvent<T>>> + Send + use<T, C>
+    ///
+    /// # Errors
+    /// Any read error.
+    pub async fn watch(
+        &self,
+    ) -> Result<impl Stream<Item = Result<TypedEvent<T>>> + Send + use<T, C>>
     where
         T: Send + 'static,
     {
         let this = self.clone();
-        let events = self.client.watch(prefix(&self.prefix)).with_initial_state().resync().open();
-        events.flat_map(move |event| {
+        let events = self.client.watch(prefix(&self.prefix)).with_initial_state().resync().await?;
+        Ok(events.flat_map(move |event| {
             futures::stream::iter(match event {
                 Ok(event) => this.typed_events(event),
                 Err(error) => vec![Err(error)],
             })
-        })
+        }))
     }
 
     fn typed_events(&self, event: WatchEvent) -> Vec<Result<TypedEvent<T>>> {

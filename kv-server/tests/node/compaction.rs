@@ -57,7 +57,7 @@ fn quiet_watches_survive_compactions() {
         let (requests, mut responses) = watch(&cluster.etcd(1).await).await;
         requests.send(Watching::Create(create("quiet"))).await.unwrap();
         assert!(next(&mut responses).await.created);
-        let mut events = kv.watch(prefix("quiet")).from_revision(Revision(2)).open();
+        let mut events = kv.watch(prefix("quiet")).from_revision(Revision(2)).await.unwrap();
         let native = kv_runtime::spawn(async move { next_change(&mut events).await });
 
         kv.cluster().compact(Revision(overflow_cache(&kv).await)).await.unwrap();
@@ -97,7 +97,8 @@ fn quiet_native_watch_survives_compaction_and_rolling_restart() {
     Setup::nodes(3).run(async |cluster| {
         let kv = cluster.client();
         let first = kv.put("quiet", "").await.unwrap().revision;
-        let mut events = cluster.client().watch(prefix("quiet")).from_revision(first).open();
+        let mut events =
+            cluster.client().watch(prefix("quiet")).from_revision(first).await.unwrap();
         assert_eq!(next_change(&mut events).await, first.0);
         let native = kv_runtime::spawn(async move { next_change(&mut events).await });
         // The first compaction leaves the watch exactly at the compaction revision.
@@ -244,7 +245,8 @@ fn watches_read_many_pages_of_compacted_history() {
             WatchCreateRequest { range_end: "bulk0".into(), prev_kv: true, ..create("bulk/") };
         requests.send(Watching::Create(all)).await.unwrap();
         assert!(next(&mut responses).await.created);
-        let mut events = kv.watch(prefix("bulk/")).from_revision(Revision(first)).previous().open();
+        let mut events =
+            kv.watch(prefix("bulk/")).from_revision(Revision(first)).previous().await.unwrap();
         kv.put("bulk/first", "").await.unwrap();
         assert_eq!(next_event(&mut responses).await.0, first);
         assert_eq!(next_change(&mut events).await, first);
@@ -298,7 +300,7 @@ fn watches_that_keep_up_outlast_the_limit_on_held_history() {
             watch(&cluster.etcd(cluster.leader().await % 3 + 1).await).await;
         requests.send(Watching::Create(create("busy"))).await.unwrap();
         assert!(next(&mut responses).await.created);
-        let mut events = kv.watch(prefix("busy")).from_revision(Revision(2)).open();
+        let mut events = kv.watch(prefix("busy")).from_revision(Revision(2)).await.unwrap();
         let first = kv.put("busy", "").await.unwrap().revision;
         assert_eq!(
             (next_change(&mut events).await, next_event(&mut responses).await.0),
@@ -343,7 +345,7 @@ fn native_watch_polls_over_the_connection_that_holds_its_history() {
             .connect()
             .await
             .unwrap();
-        let mut events = spread.watch(prefix("quiet")).from_revision(first).open();
+        let mut events = spread.watch(prefix("quiet")).from_revision(first).await.unwrap();
         assert_eq!(next_change(&mut events).await, first.0);
         kv.put("quiet", "").await.unwrap();
         kv.cluster().compact(Revision(overflow_cache(&kv).await)).await.unwrap();
@@ -358,7 +360,7 @@ fn idle_watch_does_not_move_one_that_advances() {
         let kv = cluster.client();
         let spread = cluster.client_builder(&[1, 2, 3]).spread_reads(true).connect().await.unwrap();
         let first = kv.put("busy", "").await.unwrap().revision;
-        let mut events = spread.watch(prefix("busy")).from_revision(first).open();
+        let mut events = spread.watch(prefix("busy")).from_revision(first).await.unwrap();
         assert_eq!(next_change(&mut events).await, first.0);
         for _ in 0..5 {
             let written = kv.put("busy", "").await.unwrap().revision;
@@ -381,7 +383,7 @@ fn native_watch_that_is_read_slowly_keeps_its_history() {
         for _ in 0..20 {
             written.push(kv.put("slow", "").await.unwrap().revision);
         }
-        let mut events = kv.watch(prefix("slow")).from_revision(written[0]).open();
+        let mut events = kv.watch(prefix("slow")).from_revision(written[0]).await.unwrap();
         assert_eq!(next_change(&mut events).await, written.remove(0).0);
         written.push(kv.put("slow", "").await.unwrap().revision);
         kv.cluster().compact(Revision(overflow_cache(&kv).await)).await.unwrap();

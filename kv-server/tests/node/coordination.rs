@@ -58,7 +58,7 @@ fn leases_survive_failover_and_expire_with_their_keys() {
             .commit()
             .await
             .unwrap();
-        assert!(done.succeeded && done.results.len() == 2, "{done:?}");
+        assert_eq!(done.applied().unwrap().results.len(), 2);
         cluster.kill(leader);
         eventually(async || match client.get("forgotten").await {
             Ok(None) => Ok(()),

@@ -176,7 +176,7 @@ fn lagging_follower_serves_the_history_and_starts_watches() {
 
         // As `kvctl log` reads it.
         let kv = cluster.client_of(follower);
-        let mut log = kv.watch(prefix("key")).from_revision(first).settled(last).open();
+        let mut log = kv.watch(prefix("key")).from_revision(first).settled(last).await.unwrap();
         let mut revisions = Vec::new();
         while revisions.len() < 3 {
             if let WatchEvent::Changes { changes, .. } =

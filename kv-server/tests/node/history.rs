@@ -27,7 +27,7 @@ fn history_has_times_and_authors() {
         secured.cluster.converged().await;
 
         let (mut changes, mut events) =
-            (Vec::new(), alice.watch(prefix("app/")).since(start).open());
+            (Vec::new(), alice.watch(prefix("app/")).since(start).await.unwrap());
         while changes.len() < 4 {
             if let WatchEvent::Changes { changes: more, .. } = events.next().await.unwrap().unwrap()
             {

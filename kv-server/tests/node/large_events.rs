@@ -62,7 +62,8 @@ fn watches_take_turns_at_a_revision_that_fills_the_memory_budget() {
             events.iter().filter(|it| it.prev_kv.as_ref().is_some_and(|it| it.value == "v")).count()
         }));
         let native = async {
-            let mut events = kv.watch(prefix("k/")).from_revision(deleted_at).previous().open();
+            let mut events =
+                kv.watch(prefix("k/")).from_revision(deleted_at).previous().await.unwrap();
             loop {
                 if let WatchEvent::Changes { changes, .. } = events.next().await.unwrap().unwrap() {
                     return changes.len();
@@ -92,7 +93,8 @@ fn limit_on_the_memory_of_a_revision_follows_the_budget() {
             assert_eq!((response.fragment, response.canceled), (fits, !fits));
             if !fits {
                 assert!(response.cancel_reason.contains("limits.client-memory"), "{response:?}");
-                let mut events = kv.watch(prefix("k/")).from_revision(deleted_at).previous().open();
+                let mut events =
+                    kv.watch(prefix("k/")).from_revision(deleted_at).previous().await.unwrap();
                 assert_eq!(events.next().await.unwrap().unwrap_err().kind(), ErrorKind::TooLarge);
             }
         });

@@ -49,7 +49,7 @@ fn oversized_requests_have_no_effect() {
         fill(&kv, 17).await;
         for batch in 0..260 {
             let puts = (0..100).map(|at| transaction::put(format!("k/{batch}/{at}"), ""));
-            assert!(kv.txn().then(puts).commit().await.unwrap().succeeded);
+            kv.txn().then(puts).commit().await.unwrap();
         }
         let (etcd, revision) = (follower(cluster).await, kv.revision().await.unwrap());
 

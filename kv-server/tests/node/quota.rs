@@ -114,7 +114,7 @@ fn quota_stops_writers_and_new_client_frees_space() {
                 .commit()
                 .await
                 .unwrap()
-                .succeeded
+                .is_applied()
         );
         let deleted = kv.delete(prefix("big/")).await.unwrap();
         assert_eq!(deleted.count, 30);
@@ -172,7 +172,7 @@ fn stalled_native_watch_does_not_keep_a_full_store_unwritable() {
     Secured::run(1, async |secured| {
         let kv = secured.client("alice");
         let page = kv.put_many((0..20).map(|it| (format!("small/{it}"), ""))).await.unwrap();
-        let mut stalled = kv.watch(prefix("small/")).from_revision(page).open();
+        let mut stalled = kv.watch(prefix("small/")).from_revision(page).await.unwrap();
         stalled.next().await.unwrap().unwrap();
         let began = Instant::now();
         while kv.put("blob", value(VALUE_BYTES)).await.is_ok() {}

@@ -26,7 +26,7 @@ async fn watchers_miss_no_wakeup() {
     let (sender, mut received) = mpsc::channel(WATCHERS);
     for _ in 0..WATCHERS {
         // Use a client per watcher, since the watchers of one client share their polls.
-        let mut events = cluster.client().watch(prefix("seen")).from_revision(first).open();
+        let mut events = cluster.client().watch(prefix("seen")).from_revision(first).await.unwrap();
         let sender = sender.clone();
         drop(tokio::spawn(async move {
             while let Some(event) = events.next().await {

@@ -230,7 +230,9 @@ fn giving_back_works_when_every_write_is_refused() {
 
         guard.release().await.unwrap();
         let resign = kv.txn().when([transaction::key("app/leader").exists()]);
-        assert!(resign.then([transaction::delete("app/leader")]).commit().await.unwrap().succeeded);
+        assert!(
+            resign.then([transaction::delete("app/leader")]).commit().await.unwrap().is_applied()
+        );
         assert_eq!(etcd_unlock(&etcd, key).await.unwrap(), 1);
         for (lease, mut session) in sessions {
             session.run(Op::Revoke(LeaseId(lease))).await.unwrap();

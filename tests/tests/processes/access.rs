@@ -98,7 +98,7 @@ async fn enabling_authentication_fails_no_write() {
     assert_eq!(ci.get("build/count").await.unwrap().unwrap().value, (written - 1).to_string());
 
     // Revoking the permission cancels the watch before it delivers any later write.
-    let mut watch = ci.watch(prefix("build/")).open();
+    let mut watch = ci.watch(prefix("build/")).await.unwrap();
     let first_event = watch.next().await.unwrap().unwrap();
     assert_matches!(first_event, WatchEvent::Progress { .. });
     ci.put("build/1", "seen").await.unwrap();

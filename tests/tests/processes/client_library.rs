@@ -54,7 +54,7 @@ async fn scoped_cache_survives_a_new_leader_compaction_and_lost_permissions() {
     let guard = app.lock("leader").ttl(Duration::from_secs(600)).acquire().await.unwrap();
     app.put("n/a", "1").fenced_by(&guard).await.unwrap();
     assert_eq!(app.increment("n/b", 2).await.unwrap(), 2);
-    let mut history = app.watch(prefix("n/")).from_revision(guard.fence()).open();
+    let mut history = app.watch(prefix("n/")).from_revision(guard.fence()).await.unwrap();
     let Some(Ok(WatchEvent::Changes { changes, .. })) = history.next().await else {
         panic!("the history starts with the put");
     };

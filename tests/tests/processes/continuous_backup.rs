@@ -142,7 +142,7 @@ async fn write_until(kv: Client, mut stop: oneshot::Receiver<()>) {
 
 async fn wait_for_writes(kv: &Client, count: u64) -> u64 {
     let revision = kv.revision().await.unwrap() + count;
-    let mut changes = kv.watch(all()).from_revision(revision).open();
+    let mut changes = kv.watch(all()).from_revision(revision).await.unwrap();
     while futures::StreamExt::next(&mut changes).await.unwrap().unwrap().revision() < revision {}
     revision.0
 }
@@ -624,7 +624,7 @@ async fn delete_that_is_too_large_for_a_watch_leaves_no_gap() {
     let cache = kv.typed::<u8>("big/").cache().await.unwrap();
     kv.delete(prefix("big/")).await.unwrap();
     assert_eq!(cache.sync().await.unwrap().len(), 0, "a cache reloads");
-    let mut watch = kv.watch(all()).from_revision(before + 1).open();
+    let mut watch = kv.watch(all()).from_revision(before + 1).await.unwrap();
     let refused = futures::StreamExt::next(&mut watch).await.unwrap();
     assert_eq!(refused.err().map(|error| error.kind()), Some(ErrorKind::TooLarge));
 

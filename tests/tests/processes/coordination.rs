@@ -10,7 +10,7 @@ use tests::{
 
 /// Returns the changes that a watch delivers from revision `from` to `upto`.
 async fn changes_up_to(client: &Client, from: Revision, upto: Revision) -> Vec<Change> {
-    let mut events = client.watch(prefix("city/")).from_revision(from).previous().open();
+    let mut events = client.watch(prefix("city/")).from_revision(from).previous().await.unwrap();
     let mut seen = Vec::new();
     while let Some(event) = events.next().await {
         let event = event.unwrap();

@@ -53,7 +53,7 @@ async fn watches_that_wait_in_the_empty_cluster_end_as_compacted() {
     let mut etcd =
         channel.stream::<WatchResponse>("etcdserverpb.Watch/Watch", requests).await.unwrap();
     assert!(etcd.next().await.unwrap().unwrap().created);
-    let mut native = cluster.client().await.watch(all()).from_revision(Revision(6)).open();
+    let mut native = cluster.client().await.watch(all()).from_revision(Revision(6)).await.unwrap();
     let native = tokio::spawn(async move { native.next().await.unwrap() });
 
     shell(&cluster, "kvctl backup restore dest", 0);

@@ -95,7 +95,7 @@ async fn every_node_is_replaced_during_an_import() {
 
     // The import holds the start of a pipe back, and its writes should meet the changes.
     let kv = cluster.client().await;
-    let mut changes = kv.watch(kv_client::all()).from_revision(Revision(1)).open();
+    let mut changes = kv.watch(kv_client::all()).from_revision(Revision(1)).await.unwrap();
     feed(&mut parts);
     while !matches!(changes.next().await.unwrap().unwrap(), WatchEvent::Changes { .. }) {}
     drop((changes, kv));

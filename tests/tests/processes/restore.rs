@@ -139,11 +139,11 @@ async fn simulate_interrupted_restore(client: &Client, file: &Path) {
 
 /// Asserts that revisions of the old store are rejected, not mistaken for revisions of the new one.
 async fn assert_old_revisions_rejected(client: &Client, before: &[KeyValue], late: u64) {
-    let mut watch = client.watch(all()).from_revision(Revision(late + 1)).open();
+    let mut watch = client.watch(all()).from_revision(Revision(late + 1)).await.unwrap();
     let error = watch.next().await.unwrap().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Compacted, "{error}");
     let mut watch =
-        client.watch(prefix("changed")).from_revision(Revision(late + 1)).resync().open();
+        client.watch(prefix("changed")).from_revision(Revision(late + 1)).resync().await.unwrap();
     let event = watch.next().await.unwrap().unwrap();
     assert_matches!(&event, WatchEvent::State { items, .. } if items.len() == 1);
     let known = before.iter().find(|it| it.key == "changed").unwrap();

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use bytes::Bytes;
 use kv_backup::continuous::Values;
 use kv_client::{
-    Client, Error, ErrorKind,
+    Client, Conditional, Error, ErrorKind,
     tools::native_lock_of,
     transaction::{self as txn, Operation},
 };
@@ -61,9 +61,12 @@ impl Step {
             }
             committed => committed?,
         };
-        let is_done =
-            committed.succeeded || kv.get(&self.key).await?.map(|it| it.value) == self.value;
-        Ok(is_done.then_some(committed.revision))
+        Ok(match committed {
+            Conditional::Applied(committed) => Some(committed.revision),
+            Conditional::Refused { revision, .. } => {
+                (kv.get(&self.key).await?.map(|it| it.value) == self.value).then_some(revision)
+            }
+        })
     }
 }
 

@@ -4,11 +4,11 @@ use std::io::{self, Read as _};
 use std::path::PathBuf;
 
 use kv_client::{
-    Client, all,
+    Client, Conditional, Revision, all,
     tools::as_sent,
     transaction::{
-        Committed, Operation, OperationResult, Subject, count, delete, delete_range, each_of,
-        either, get, key, put, range,
+        Operation, OperationResult, Outcome, Subject, count, delete, delete_range, each_of, either,
+        get, key, put, range,
     },
 };
 use kv_formats::{
@@ -73,7 +73,7 @@ pub(crate) async fn txn(global: &Global, file: Option<PathBuf>) -> Result<(), Fa
         Format::Table => print(&mut output, &done, &|it| view.show(it).cell())?,
     }
     output.flush()?;
-    if done.succeeded { Ok(()) } else { Err(Failure::No) }
+    if done.is_applied() { Ok(()) } else { Err(Failure::No) }
 }
 
 /// Returns the most objects of Kubernetes that one of the branches changes.
@@ -121,8 +121,17 @@ fn read(file: Option<PathBuf>) -> Result<Vec<u8>, Failure> {
     read.map(|_bytes| text).map_err(|error| Failure::io(name, error))
 }
 
-fn committed(view: View, done: &Committed) -> Object {
-    let results = done.results.iter().map(|result| match result {
+/// Returns the revision of a transaction, and the results of the branch that it took.
+fn branch(done: &Outcome) -> (Revision, &[OperationResult]) {
+    match done {
+        Conditional::Applied(committed) => (committed.revision, &committed.results),
+        Conditional::Refused { revision, current } => (*revision, current),
+    }
+}
+
+fn committed(view: View, done: &Outcome) -> Object {
+    let (revision, results) = branch(done);
+    let results = results.iter().map(|result| match result {
         OperationResult::Written(written) => Object::new()
             .with("revision", written.revision.0)
             .with_object("previous", written.previous.as_ref().map(|it| view.item(it))),
@@ -144,19 +153,20 @@ fn committed(view: View, done: &Committed) -> Object {
         OperationResult::Transaction(nested) => committed(view, nested),
     });
     Object::new()
-        .with("succeeded", done.succeeded)
-        .with("revision", done.revision.0)
+        .with("succeeded", done.is_applied())
+        .with("revision", revision.0)
         .with_list("results", results.collect())
 }
 
 fn print(
     output: &mut Output,
-    done: &Committed,
+    done: &Outcome,
     value: &dyn Fn(&[u8]) -> String,
 ) -> Result<(), Failure> {
-    let happened = if done.succeeded { "then" } else { "else" };
-    output.line(&format!("{happened}\t{}", done.revision))?;
-    for result in &done.results {
+    let happened = if done.is_applied() { "then" } else { "else" };
+    let (revision, results) = branch(done);
+    output.line(&format!("{happened}\t{revision}"))?;
+    for result in results {
         match result {
             OperationResult::Written(written) => {
                 output.line(&format!("put\t{}", written.revision))?

@@ -6,7 +6,10 @@ use std::pin::pin;
 use std::process::Stdio;
 
 use futures::{StreamExt as _, future::OptionFuture};
-use kv_client::{WatchEvent, only, tools::Point};
+use kv_client::{
+    WatchEvent, only,
+    tools::{Point, retry_transient},
+};
 use kv_formats::jsonl::Object;
 use kv_types::{Change, KeyValue, Revision};
 use tokio::io::AsyncWriteExt as _;
@@ -45,14 +48,18 @@ pub(crate) async fn watch(global: &Global, args: Watch) -> Result<(), Failure> {
     if args.prev {
         watch = watch.previous();
     }
-    let mut events = watch.open();
+    let mut closed = pin!(output_closed());
+    // Like a watch that has started, it waits out an outage.
+    let mut events = tokio::select! {
+        events = retry_transient(|| watch.clone().into_future()) => events.map_err(Failure::Read)?,
+        () = &mut closed => return Err(Failure::OutputClosed),
+    };
     // The first event gives the starting revision. Later progress events are printed only in JSON.
     let mut started = first.is_some();
     if let Some(revision) = first {
         progress(&mut output, revision - 1, false)?;
         output.flush()?;
     }
-    let mut closed = pin!(output_closed());
     loop {
         let event = tokio::select! {
             event = events.next() => event,

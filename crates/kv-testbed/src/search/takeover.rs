@@ -206,7 +206,8 @@ async fn write(kv: &Client, node: u64, acknowledged: &RefCell<Keys>) {
 }
 
 async fn watch(kv: Client, watched: &RefCell<Keys>) {
-    let mut events = kv.watch(prefix(PREFIX)).with_initial_state().resync().open();
+    let mut events =
+        eventually(async || kv.watch(prefix(PREFIX)).with_initial_state().resync().await).await;
     loop {
         match events.next().await.expect("a watch outlasts a takeover") {
             Ok(WatchEvent::State { items, .. }) => drop(

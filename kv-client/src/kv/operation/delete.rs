@@ -146,7 +146,7 @@ impl Delete {
     /// # Ok(()) });
     /// ```
     pub fn fenced_by(mut self, guard: &LockGuard) -> Self {
-        self.fence = Some(guard.to_fence());
+        guard.to_fence().add_to(&mut self.fence);
         self
     }
 
@@ -302,7 +302,7 @@ impl DeleteRange {
     /// # Ok(()) });
     /// ```
     pub fn fenced_by(mut self, guard: &LockGuard) -> Self {
-        self.fence = Some(guard.to_fence());
+        guard.to_fence().add_to(&mut self.fence);
         self
     }
 

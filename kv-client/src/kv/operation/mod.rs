@@ -20,7 +20,8 @@ use kv_types::{KeyValue, Revision};
 
 use crate::error::{Effect, Error, ErrorKind, Result};
 
-/// The result of a conditional write. If the condition fails, that is a result, not an error.
+/// The result of any call that can be refused: a conditional write, a transaction with conditions, or an attempt to take a
+/// lock. A refusal is a result, not an error, and the compiler warns if it is ignored.
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -35,21 +36,22 @@ use crate::error::{Effect, Error, ErrorKind, Result};
 /// }
 /// # Ok(()) });
 /// ```
-#[must_use = "the condition may have failed, and then nothing was written"]
+#[must_use = "the call may have been refused; to make that an error, call `applied`"]
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Conditional<T = Written> {
+pub enum Conditional<T = Written, Current = Option<KeyValue>> {
     /// The condition held, and the write was applied.
     Applied(T),
-    /// The condition failed, and nothing was written.
+    /// The condition failed, and the write was not applied.
     Refused {
         /// The revision of the store when the condition was checked.
         revision: Revision,
-        /// The current key and value; `None` if the key does not exist.
-        current: Option<KeyValue>,
+        /// What the store has instead: the key, if it exists; the results of a transaction's
+        /// [`otherwise`](crate::transaction::Txn::otherwise); or the holder of a lock.
+        current: Current,
     },
 }
 
-impl<T> Conditional<T> {
+impl<T, Current> Conditional<T, Current> {
     /// Returns whether the condition held, so that the write was applied.
     ///
     /// ```
@@ -76,24 +78,31 @@ impl<T> Conditional<T> {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::ConditionFailed`] if the condition failed; nothing was written.
+    /// [`ErrorKind::ConditionFailed`] if the condition failed.
     pub fn applied(self) -> Result<T> {
         match self {
             Self::Applied(done) => Ok(done),
-            Self::Refused { revision, current } => {
-                let found = match current {
-                    Some(current) => {
-                        format!("the key was last changed at {}", current.mod_revision)
-                    }
-                    None => "the key does not exist".to_owned(),
-                };
-                Err(Error::new(
-                    ErrorKind::ConditionFailed,
-                    Effect::None,
-                    format!("condition failed at revision {revision}: {found}"),
-                    "read the key again, then decide",
-                ))
-            }
+            Self::Refused { revision, .. } => Err(Error::new(
+                ErrorKind::ConditionFailed,
+                Effect::None,
+                format!("condition failed at revision {revision}"),
+                "read the current state, then decide",
+            )),
+        }
+    }
+
+    /// Converts the result of a write that was applied.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// let revision = kv.put("job/1", "mine").if_absent().await?.map(|written| written.revision);
+    /// assert_eq!(revision.applied()?, kv.revision().await?);
+    /// # Ok(()) });
+    /// ```
+    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Conditional<U, Current> {
+        match self {
+            Self::Applied(done) => Conditional::Applied(convert(done)),
+            Self::Refused { revision, current } => Conditional::Refused { revision, current },
         }
     }
 }

@@ -180,7 +180,7 @@ impl Put {
     /// Writes only if this lock is still held, and otherwise fails with [`LockLost`](crate::ErrorKind::LockLost). The
     /// store checks this as it applies the write, so a former holder cannot overwrite the work of its successor.
     ///
-    /// A second call replaces the lock. To require several, use [`Client::transact`].
+    /// After several calls, all of the locks must be held.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -198,7 +198,7 @@ impl Put {
     /// # Ok(()) });
     /// ```
     pub fn fenced_by(mut self, guard: &LockGuard) -> Self {
-        self.fence = Some(guard.to_fence());
+        guard.to_fence().add_to(&mut self.fence);
         self
     }
 

@@ -470,7 +470,10 @@ pub(crate) async fn restart_if_compacted<T, F: Future<Output = Result<T>>>(
             result => return result,
         }
     }
-    read().await
+    read().await.map_err(|error| match error.kind() == ErrorKind::Compacted {
+        true => error.with_hint("try again, or keep more history (`history.time`)").retryable(true),
+        false => error,
+    })
 }
 
 #[cfg(test)]
@@ -493,7 +496,8 @@ mod tests {
                 true => Err(Error::new(ErrorKind::Compacted, Effect::None, "compacted", "")),
                 false => Ok(()),
             };
-            assert_eq!(restart_if_compacted(&read).await.is_ok(), compactions == RESTARTS_MAX);
+            let result = restart_if_compacted(&read).await.map_err(|error| error.is_retryable());
+            assert_eq!(result, if compactions == RESTARTS_MAX { Ok(()) } else { Err(true) });
             assert_eq!(reads.get(), RESTARTS_MAX + 1);
         }
     }

@@ -68,7 +68,7 @@ async fn write(
     let deletes = plan.deleted.iter().map(|it| txn::delete(&it.key));
     let puts = plan.puts().map(|it| txn::put(&it.key, &it.value));
     let committed = kv.txn().when(guards).then(deletes.chain(puts)).commit().await?;
-    if committed.succeeded { Ok(committed.revision) } else { Err(conflict()) }
+    committed.applied().map(|it| it.revision).map_err(|_refused| conflict())
 }
 
 fn conflict() -> Error {

@@ -60,7 +60,7 @@ impl Watchers {
         let Some(first) = clients.first() else { return Ok(Self { tasks, last, latencies }) };
         let from = first.put(format!("{below}begin"), "").await?.revision;
         for (_, client) in (0..count).zip(clients.iter().cycle()) {
-            let mut events = client.watch(prefix(below.to_owned())).from_revision(from).open();
+            let mut events = client.watch(prefix(below.to_owned())).from_revision(from).await?;
             let (mut last, latencies) = (last.subscribe(), Arc::clone(&latencies));
             let watching = Arc::clone(&watching);
             tasks.spawn(async move {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use hdrhistogram::Histogram;
 use kv_client::{
-    Client, Effect, Error, ErrorKind, Lease, LeaseId, Revision, starting_at,
+    Client, Conditional, Effect, Error, ErrorKind, Lease, LeaseId, Revision, starting_at,
     transaction::{get, key, put},
 };
 
@@ -242,13 +242,13 @@ impl Worker {
         for (at, (index, _name)) in targets.iter().enumerate() {
             let Some(last) = self.part.written.get_mut(*index) else { continue };
             match &swapped {
-                Ok(done) if done.succeeded => {
+                Ok(Conditional::Applied(done)) => {
                     let revision = done.revision;
                     *last = LastWrite { acknowledged: write, uncertain: false, revision };
                 }
-                Ok(done) => {
+                Ok(Conditional::Refused { current, .. }) => {
                     explained |= last.uncertain;
-                    let found = done.results.get(at).and_then(|result| result.found());
+                    let found = current.get(at).and_then(|result| result.found());
                     *last = LastWrite {
                         acknowledged: found
                             .and_then(|found| write_of(&found.value))
@@ -260,7 +260,7 @@ impl Worker {
                 Err(error) => last.uncertain |= error.effect() == Effect::Unknown,
             }
         }
-        if swapped?.succeeded || explained {
+        if swapped?.is_applied() || explained {
             return Ok(());
         }
         Err(Error::new(

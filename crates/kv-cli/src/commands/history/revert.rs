@@ -1,6 +1,6 @@
 //! `revert`: undoes changes, as a new revision. Each of Kubernetes' objects gets one of its own.
 
-use kv_client::{Client, Effect, Error, ErrorKind, tools::Point, transaction as txn};
+use kv_client::{Client, Conditional, Effect, Error, ErrorKind, tools::Point, transaction as txn};
 use kv_formats::jsonl::Object;
 use kv_types::{KeyRange, Relation, Revision, units::counted};
 
@@ -180,7 +180,7 @@ async fn apply(
     let guarded = steps.iter().filter(|step| no_puts.is_none() || step.current != Revision::ZERO);
     let revert = kv.txn().when(guarded.map(Step::guard)).when(no_puts);
     match revert.then(steps.iter().map(Step::operation)).commit().await {
-        Ok(committed) if committed.succeeded => Ok(committed.revision),
+        Ok(Conditional::Applied(committed)) => Ok(committed.revision),
         Ok(_) => Err(conflict(0)),
         Err(error) if is_too_large(&error) => Err(Failure::Write(error.with_hint(SPLIT_HINT))),
         Err(error) => Err(write_failed(error)),
@@ -197,7 +197,7 @@ async fn apply_in_batches(kv: &Client, plan: &mut Plan) -> Result<Revision, Fail
             kv.txn().when(batch.iter().map(Step::guard)).then(batch.iter().map(Step::operation));
         let (count, committed) = (batch.len(), revert.commit().await.map_err(write_failed));
         match committed {
-            Ok(committed) if committed.succeeded => {
+            Ok(Conditional::Applied(committed)) => {
                 (done, revision) = (done + count, committed.revision)
             }
             Ok(_) => return Err(conflict(done)),

@@ -231,7 +231,8 @@ async fn watch(
     mut each: impl FnMut(Change, Stamp) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let (mut batch, mut bytes, mut count) = (Vec::new(), 0, 0);
-    let mut events = kv.watch(range).from_revision(after + 1).settled(upto).open();
+    let mut events =
+        kv.watch(range).from_revision(after + 1).settled(upto).await.map_err(Failure::Read)?;
     loop {
         let event = events.try_next().await.map_err(Failure::Read)?;
         let seen = event.as_ref().map_or(upto, WatchEvent::revision).min(upto);

@@ -25,7 +25,7 @@ use kv_backup::snapshot::{
     BATCH_KEYS, Batches, Checksum, Head, Input, Reader, Record, Totals, Verified, read_all,
 };
 use kv_client::{
-    Client, ErrorKind, Lease, all, between, starting_at,
+    Client, Conditional, ErrorKind, Lease, all, between, starting_at,
     transaction::{Operation, delete, delete_range, each_of, key, put},
 };
 use kv_formats::jsonl::Object;
@@ -160,7 +160,7 @@ impl RestoreJob {
             .commit()
             .await
             .map_err(Failure::Write)?;
-        if claimed.succeeded { Ok(()) } else { Err(in_use("one written just now")) }
+        if claimed.is_applied() { Ok(()) } else { Err(in_use("one written just now")) }
     }
 
     /// Takes the claim from an earlier attempt, and deletes the keys that it has written.
@@ -269,7 +269,7 @@ impl RestoreJob {
                 written => break written.map_err(failed)?,
             }
         };
-        if written.succeeded {
+        if let Conditional::Applied(written) = written {
             return Ok(written.revision);
         }
         Err(Failure::refused(

@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use kv_backup::snapshot::{Batch, Batches, Head, Input, Reader, Totals};
-use kv_client::{Client, ErrorKind, only, transaction::key};
+use kv_client::{Client, Conditional, ErrorKind, only, transaction::key};
 use kv_formats::{
     jsonl::Object,
     kubernetes::{Writer, is_object},
@@ -173,7 +173,7 @@ impl Run {
                 let puts = changes.iter().map(|(it, _)| it.operation());
                 let done = self.kv.txn().when(leases).then(puts).commit().await.map_err(failed)?;
                 // Otherwise a key's lease changed after it was read, so retry.
-                if done.succeeded {
+                if let Conditional::Applied(done) = done {
                     (counts, revision) = (tried, done.revision);
                     break;
                 }

@@ -66,7 +66,7 @@ impl Call {
             }
             "watch" => {
                 let mut events =
-                    kv.watch(prefix(key)).from_revision(Revision(self.number)).previous().open();
+                    kv.watch(prefix(key)).from_revision(Revision(self.number)).previous().await?;
                 while let Some(event) = events.try_next().await? {
                     let WatchEvent::Changes { revision, changes } = event else { continue };
                     for change in changes {
