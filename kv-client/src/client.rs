@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use crate::admin::cluster::Cluster;
 use crate::builder::ClientBuilder;
 use crate::coordination::fence::Fence;
-use crate::coordination::lease::LeaseKeeper;
+use crate::coordination::keeper::LeaseKeeper;
 use crate::error::{Effect, Error, ErrorKind, Result, UNKNOWN_HINT, mismatch};
 use crate::kv::consistency::{Consistency, SeenRevision};
 use crate::kv::feed::retry_transient;

@@ -224,6 +224,17 @@ impl Error {
             )
     }
 
+    /// Returns whether a request that is safe to repeat should be repeated.
+    pub(crate) fn is_transient(&self) -> bool {
+        self.is_retryable() || self.kind() == ErrorKind::OutcomeUnknown
+    }
+
+    /// Returns the error for a call on a client or a session that was closed.
+    pub(crate) fn closed(what: &str) -> Self {
+        let hint = format!("create a new {what}");
+        Self::new(ErrorKind::Closed, Effect::None, format!("the {what} was closed"), hint)
+    }
+
     /// Returns the kind of failure. [Example](Self)
     #[must_use]
     pub fn kind(&self) -> ErrorKind {

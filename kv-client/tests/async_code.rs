@@ -121,7 +121,7 @@ fn dropped_release_still_frees_the_lock() {
     run(async |kv| {
         let guard = kv.lock("leader").ttl(100 * TTL).acquire().await?;
         assert!(guard.release().now_or_never().is_none());
-        timeout(PROMPT, kv.lock("leader").acquire()).await??;
+        let _next = timeout(PROMPT, kv.lock("leader").acquire()).await??;
         Ok(())
     });
 }

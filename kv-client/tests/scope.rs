@@ -153,12 +153,12 @@ fn locks_are_per_scope_and_fence_any_scope() {
         let (a, b) = (kv.scoped("a/"), kv.scoped("b/"));
         let global = kv.lock("leader").acquire().await?;
         let leader = a.lock("leader").value("one").acquire().await?;
-        assert!(a.lock("leader").try_acquire().await?.is_none());
-        b.lock("leader").try_acquire().await?.ok_or("it is another lock")?.release().await?;
+        assert!(!a.lock("leader").try_acquire().await?.is_applied());
+        b.lock("leader").try_acquire().await?.applied()?.release().await?;
         assert_eq!(kv.count(prefix("a/__lock/leader/")).await?.count, 1);
 
         let etcd = a.etcd_lock("nightly").acquire().await?;
-        assert!(kv.etcd_lock("a/nightly").try_acquire().await?.is_none());
+        assert!(!kv.etcd_lock("a/nightly").try_acquire().await?.is_applied());
         etcd.release().await?;
 
         for (writer, guard) in [(&a, &leader), (&b, &leader), (&kv, &leader), (&a, &global)] {
@@ -175,7 +175,7 @@ fn locks_are_per_scope_and_fence_any_scope() {
         let entry = everything(&a).await?.into_iter().find(|it| it.value == "one");
         a.delete(entry.ok_or("the leader has an entry")?.key).await?;
         leader.lost().await;
-        successor.await??;
+        let _successor = successor.await??;
         assert!(holders.try_next().await?.flatten().is_some_and(|it| it.value == "two"));
         let error = b.delete(all()).fenced_by(&leader).await.expect_err("the lock is lost");
         assert!(error.to_string().starts_with("lock a/leader is no longer held"), "{error}");

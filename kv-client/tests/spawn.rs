@@ -84,7 +84,7 @@ spawnable! { |kv, key, keys|
     kv.lease(Duration::MAX).keep_alive().await?.lost();
     kv.lease(Duration::MAX).await?.revoke();
     kv.revoke_lease(LeaseId(1));
-    kv.keep_alive(&[LeaseId(1)]);
+    kv.keep_alive(LeaseId(1));
     kv.leases();
     kv.lock(key).holder();
     kv.lock(key).watch_holder().await?.next();

@@ -101,7 +101,7 @@ fn shared_lease_lasts_until_its_last_key_leaves() {
         kv.put("second", "").lease_id(shared).await?;
         kv.put("first", "").ttl(TTL).await?;
         kv.put("second", "changed").keep_lease().await?;
-        assert!(kv.keep_alive(&[shared]).await?[0].is_some());
+        assert!(kv.renew_leases(&[shared]).await?[0].is_some());
 
         // It is without a key only in the middle of the transaction.
         let moved = [delete("second"), put("third", "").lease_id(shared)];

@@ -126,7 +126,7 @@ fn every_write_gets_the_lease_or_ttl_of_its_handle() {
             assert_eq!(leases_after(&numbers).await?, [0, 0, old.0, old.0, old.0].map(LeaseId));
             assert_eq!(leases_after(&numbers.with_lease(&new)).await?, [new.id(); 5]);
             let leases = leases_after(&numbers.with_ttl(2 * LONG)).await?;
-            assert_eq!(kv.keep_alive(&leases).await?, [Some(2 * LONG); 5]);
+            assert_eq!(kv.renew_leases(&leases).await?, [Some(2 * LONG); 5]);
         }
         Ok(())
     });

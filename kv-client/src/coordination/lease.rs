@@ -1,33 +1,27 @@
 //! Leases: keys attached to a lease are deleted when it expires or is revoked.
 //!
-//! The leases of a client are renewed together: one request covers all that are due. A lease that could not be renewed in time
+//! A lease that could not be renewed in time
 //! counts as lost ([`Lease::lost`]), even if it has not expired in the cluster yet.
 //!
 //! Invariant: a lease counts as lost here before it can expire in the cluster. Its TTL is counted from when the last
 //! successful renewal was sent, and each waiter has its own timer, which does not depend on responses.
 
-use std::collections::BTreeMap;
 use std::future::IntoFuture;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use kv_types::{LeaseId, LeaseStatus, Response, WriteOperation, calls};
-use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use futures::{StreamExt as _, stream};
+use kv_types::{Fault, LeaseId, LeaseStatus, Response, WriteOperation, calls};
 use tokio::time::{Instant, sleep_until};
 
 use crate::client::{Client, interrupted};
+use crate::coordination::keeper::{Kept, RENEWED_AFTER};
 use crate::error::{Effect, Error, ErrorKind, Result, mismatch};
 use crate::kv::operation::Deleted;
 use crate::kv::ttl::checked_ms;
-use crate::net::background::Resident;
 
-/// A lease is renewed after this fraction of its TTL.
-const RENEWED_AFTER: u32 = 3;
-
-/// The pause after a failed renewal.
-const RETRY: Duration = Duration::from_millis(200);
+/// The number of concurrent revocations when a client is closed.
+const REVOCATIONS_MAX: usize = 1024;
 
 /// Creates a lease when awaited. Created by [`Client::lease`].
 ///
@@ -78,6 +72,7 @@ impl IntoFuture for Grant {
             if !self.keep_alive {
                 return self.run().await;
             }
+            self.client.lease_keeper().check_open()?;
             // The renewals must begin on time even if the caller is busy with another branch of its `select!`.
             self.client
                 .clone()
@@ -113,17 +108,19 @@ impl Grant {
         let granted_at = Instant::now();
         if self.keep_alive
             && granted_at > sent_at + ttl / RENEWED_AFTER
-            && matches!(self.client.keep_alive(&[id]).await.as_deref(), Ok([Some(_)]))
+            && self.client.keep_alive(id).await.is_ok()
         {
             sent_at = granted_at;
         }
         let keep = || self.client.lease_keeper().add(&self.client, id, ttl, sent_at);
-        let kept = self.keep_alive.then(keep);
-        Ok(Lease { client: self.client, id, ttl, kept })
+        let kept = self.keep_alive.then(keep).transpose()?;
+        let cluster = self.client.directory().cluster_number();
+        Ok(Lease { client: self.client, id, ttl, cluster, kept })
     }
 }
 
 /// A lease of this client. When it is dropped, it is no longer renewed, and expires; [`revoke`](Self::revoke) ends it at once.
+/// To take a new lease whenever one is lost, use a [`Session`](crate::Session).
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -139,26 +136,14 @@ impl Grant {
 /// # Ok(()) });
 /// ```
 #[derive(Debug)]
+#[must_use = "a lease is renewed only until it is dropped"]
 pub struct Lease {
     client: Client,
     id: LeaseId,
     ttl: Duration,
-    kept: Option<Registration>,
-}
-
-#[derive(Debug)]
-struct Registration {
-    keeper: Arc<LeaseKeeper>,
-    id: LeaseId,
-    /// The earliest time at which the lease may expire; `None` if it is lost.
-    until: watch::Receiver<Option<Instant>>,
-    _task: Arc<Resident>,
-}
-
-impl Drop for Registration {
-    fn drop(&mut self) {
-        self.keeper.kept.lock().leases.remove(&self.id);
-    }
+    /// The [`Directory::cluster_number`](crate::net::endpoints::Directory::cluster_number) that it belongs to.
+    cluster: u64,
+    kept: Option<Kept>,
 }
 
 impl Lease {
@@ -226,9 +211,56 @@ impl Lease {
     pub async fn revoke(self) -> Result<Deleted> {
         self.client.revoke_own_lease(self.id).await
     }
+
+    /// Marks the lease as lost, and stops renewing it.
+    pub(super) fn abandon(&self) {
+        self.kept.iter().for_each(Kept::abandon);
+    }
+
+    /// Abandons the lease, and then revokes it unless it has ended.
+    pub(super) async fn end(&self) -> Result<()> {
+        self.abandon();
+        // In another cluster, the id may belong to another client.
+        if self.cluster != self.client.directory().cluster_number() {
+            return Ok(());
+        }
+        self.client.end_lease(self.id).await
+    }
 }
 
 impl Client {
+    /// Ends everything that this client and its clones keep alive, and waits until the cluster has done so: sessions with their
+    /// registrations, locks that are held or awaited, and leases that are [renewed](Grant::keep_alive). That includes those that
+    /// were just dropped. Call it before the program exits, so that its successor need not wait for a TTL.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// let guard = kv.lock("nightly").acquire().await?;
+    /// kv.close().await?;
+    /// assert!(guard.is_lost() && kv.leases().await?.is_empty());
+    /// # Ok(()) });
+    /// ```
+    ///
+    /// Stop the work that a lock protects first. Afterwards, new sessions, locks and renewed leases fail with
+    /// [`Closed`](ErrorKind::Closed). Other calls still work, and the connections end with the last clone.
+    ///
+    /// # Errors
+    /// Any write error. The leases that could not be revoked expire.
+    #[doc(alias = "shutdown")]
+    pub async fn close(&self) -> Result<()> {
+        let leases = self.lease_keeper().close(self.directory().cluster_number());
+        let client = self.start_call();
+        let ended = stream::iter(leases).map(|lease| client.end_lease(lease));
+        ended.buffer_unordered(REVOCATIONS_MAX).fold(Ok(()), async |all, one| all.and(one)).await
+    }
+
+    async fn end_lease(&self, lease: LeaseId) -> Result<()> {
+        match self.revoke_own_lease(lease).await {
+            Err(error) if error.kind() != ErrorKind::LeaseNotFound => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
     /// Creates a lease that expires `ttl` after its last renewal; at least 500 ms. [Example](Lease)
     pub fn lease(&self, ttl: Duration) -> Grant {
         Grant::new(self.clone(), ttl)
@@ -249,7 +281,7 @@ impl Client {
         self.unscoped().revoke_lease(lease).await
     }
 
-    /// Renews leases. Returns the TTL of each, or `None` if it has expired.
+    /// Renews a lease once, by its id. Returns its TTL.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -257,16 +289,26 @@ impl Client {
     ///
     /// // Another process can renew it too, given the id.
     /// let lease = kv.lease(Duration::from_secs(10)).await?.id();
-    /// assert_eq!(kv.keep_alive(&[lease]).await?, [Some(Duration::from_secs(10))]);
+    /// assert_eq!(kv.keep_alive(lease).await?, Duration::from_secs(10));
     /// assert_eq!(kv.leases().await?.len(), 1);
     /// kv.revoke_lease(lease).await?;
-    /// assert_eq!(kv.keep_alive(&[lease]).await?, [None]);
+    /// assert!(kv.keep_alive(lease).await.is_err());
     /// # Ok(()) });
     /// ```
     ///
     /// # Errors
+    /// [`LeaseNotFound`](crate::ErrorKind::LeaseNotFound) if it has expired; or any write error.
+    pub async fn keep_alive(&self, lease: LeaseId) -> Result<Duration> {
+        let ttl = self.renew_leases(&[lease]).await?.pop().flatten();
+        ttl.ok_or_else(|| Error::from_wire(&Fault::LeaseNotFound { lease }, Effect::None))
+    }
+
+    /// Renews leases. Returns the TTL of each, or `None` if it has expired. For [tools](crate::tools).
+    ///
+    /// # Errors
     /// Any write error.
-    pub async fn keep_alive(&self, leases: &[LeaseId]) -> Result<Vec<Option<Duration>>> {
+    #[cfg_attr(feature = "tools", visibility::make(pub))]
+    pub(crate) async fn renew_leases(&self, leases: &[LeaseId]) -> Result<Vec<Option<Duration>>> {
         let ttls_ms = self.call(calls::keep_alive(leases.to_vec())).await?;
         if ttls_ms.len() != leases.len() {
             return Err(mismatch(Effect::None));
@@ -283,142 +325,6 @@ impl Client {
     }
 }
 
-/// Renews the leases of a client. Its task runs while there are any.
-#[derive(Debug, Default)]
-pub(crate) struct LeaseKeeper {
-    kept: Mutex<Registry>,
-    /// Notified when a new lease is due before all others.
-    rescheduled: Notify,
-}
-
-#[derive(Debug, Default)]
-struct Registry {
-    leases: BTreeMap<LeaseId, Renewal>,
-    /// The time of the next renewal; `None` if there is no lease to renew.
-    next: Option<Instant>,
-    task: Weak<Resident>,
-}
-
-#[derive(Debug)]
-struct Renewal {
-    ttl: Duration,
-    /// The time at which the last successful renewal was sent.
-    since: Instant,
-    /// The [`Directory::cluster_number`](crate::net::endpoints::Directory::cluster_number) that the lease belongs to.
-    cluster: u64,
-    until: watch::Sender<Option<Instant>>,
-}
-
-impl Renewal {
-    fn due(&self) -> Instant {
-        self.since + self.ttl / RENEWED_AFTER
-    }
-
-    fn end(&self) -> Instant {
-        self.since + self.ttl
-    }
-}
-
-impl LeaseKeeper {
-    fn add(
-        self: &Arc<Self>,
-        client: &Client,
-        id: LeaseId,
-        ttl: Duration,
-        since: Instant,
-    ) -> Registration {
-        let (sender, until) = watch::channel(Some(since + ttl));
-        let held =
-            Renewal { ttl, since, cluster: client.directory().cluster_number(), until: sender };
-        let due = held.due();
-        let mut kept = self.kept.lock();
-        kept.leases.insert(id, held);
-        // Avoid waking the task: with thousands of leases, each scan is expensive.
-        if kept.next.is_none_or(|next| due < next) {
-            self.rescheduled.notify_one();
-        }
-        let _task = kept.task.upgrade().unwrap_or_else(|| {
-            let (keeper, renewer) = (Arc::clone(self), client.for_background());
-            client
-                .background()
-                .keep_running(move || Box::pin(keep(Arc::clone(&keeper), renewer.clone())))
-        });
-        kept.task = Arc::downgrade(&_task);
-        Registration { keeper: Arc::clone(self), id, until, _task }
-    }
-
-    /// Updates and returns the time of the next renewal; `None` if there are no leases left.
-    fn next(&self) -> Option<Instant> {
-        let mut kept = self.kept.lock();
-        kept.next = kept.leases.values().map(Renewal::due).min();
-        kept.next
-    }
-
-    /// Returns the leases to renew now, including those that are due soon. Marks expired leases as lost, and also those
-    /// of a previous cluster, whose ids may belong to other clients in this one.
-    fn due(&self, cluster: u64) -> Vec<LeaseId> {
-        let now = Instant::now();
-        let leases = &mut self.kept.lock().leases;
-        leases.retain(|_id, held| {
-            let is_expired = now >= held.end() || held.cluster != cluster;
-            if is_expired {
-                held.until.send_replace(None);
-            }
-            !is_expired
-        });
-        let soon = |held: &Renewal| now >= held.since + held.ttl / (2 * RENEWED_AFTER);
-        leases.iter().filter(|(_id, held)| soon(held)).map(|(id, _held)| *id).collect()
-    }
-
-    fn kept(&self, sent_at: Instant, ids: &[LeaseId], ttls: &[Option<Duration>]) {
-        let now = Instant::now();
-        let leases = &mut self.kept.lock().leases;
-        for (id, ttl) in ids.iter().zip(ttls) {
-            match ttl {
-                Some(_ttl) => {
-                    // A lease that expired before the response arrived stays lost, as the program may have reacted to
-                    // that.
-                    if let Some(held) = leases.get_mut(id).filter(|held| now < held.end()) {
-                        held.since = sent_at;
-                        held.until.send_replace(Some(held.end()));
-                    }
-                }
-                None => {
-                    if let Some(held) = leases.remove(id) {
-                        held.until.send_replace(None);
-                    }
-                }
-            }
-        }
-    }
-}
-
-async fn keep(keeper: Arc<LeaseKeeper>, client: Client) {
-    let mut not_before = Instant::now();
-    loop {
-        let Some(next) = keeper.next() else {
-            keeper.rescheduled.notified().await;
-            continue;
-        };
-        kv_runtime::select! {
-            () = sleep_until(next.max(not_before)) => {}
-            () = keeper.rescheduled.notified() => continue,
-        }
-        let ids = keeper.due(client.directory().cluster_number());
-        if ids.is_empty() {
-            continue;
-        }
-        let sent_at = Instant::now();
-        match client.keep_alive(&ids).await {
-            Ok(ttls) => keeper.kept(sent_at, &ids, &ttls),
-            Err(error) => {
-                tracing::warn!(target: "kv_client::lease", %error, leases = ids.len(), "leases could not be renewed yet");
-                not_before = Instant::now() + RETRY;
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -432,24 +338,6 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn earlier_lease_reschedules_renewal() {
-        let client = Client::builder().endpoints(["127.0.0.1:1"]).connect_lazily().unwrap();
-        let (keeper, now) = (client.lease_keeper(), Instant::now());
-        let mut held = Vec::new();
-        for (id, seconds, next) in [(1, 60, 20), (2, 90, 20), (3, 30, 10)] {
-            let kept = keeper.add(&client, LeaseId(id), Duration::from_secs(seconds), now);
-            assert_eq!(
-                *kept.until.borrow(),
-                Some(now + Duration::from_secs(seconds)),
-                "lease {id}"
-            );
-            held.push(kept);
-            tokio::task::yield_now().await;
-            let found = keeper.kept.lock().next;
-            assert_eq!(found, Some(now + Duration::from_secs(next)), "lease {id}");
-        }
-    }
     #[tokio::test(start_paused = true)]
     async fn lease_is_lost_while_renewal_hangs() {
         let fake = Fake::new(1);
@@ -461,8 +349,8 @@ mod tests {
             .connect_lazily()
             .unwrap();
         let (started, ttl) = (Instant::now(), Duration::from_secs(6));
-        let kept = Some(client.lease_keeper().add(&client, LeaseId(7), ttl, started));
-        let lease = Lease { client, id: LeaseId(7), ttl, kept };
+        let kept = Some(client.lease_keeper().add(&client, LeaseId(7), ttl, started).unwrap());
+        let lease = Lease { client, id: LeaseId(7), ttl, cluster: 0, kept };
         lease.expires_within(Duration::from_secs(1)).await;
         assert_eq!(started.elapsed().as_secs(), 5, "a second before its end");
         assert!(!lease.is_lost(), "not expired yet");

@@ -15,6 +15,7 @@ use kv_types::{KeyValue, LeaseId, MAY_USE_VERSION, NATIVE_LOCKS, calls, lock_que
 
 use crate::client::Client;
 use crate::error::{ErrorKind, Result};
+use crate::kv::consistency::Consistency;
 use crate::kv::feed::retry_transient;
 
 /// The length of the suffix of a native queue entry.
@@ -70,6 +71,15 @@ impl Queue {
         [&*self.prefix, digits.as_bytes()].concat().into()
     }
 
+    /// Returns the entries, in order of arrival.
+    pub(crate) async fn entries(&self, client: &Client, how: Consistency) -> Result<Vec<KeyValue>> {
+        let read = client.range(crate::prefix(&self.prefix)).consistency(how);
+        let mut entries = read.read_all().await?;
+        entries.retain(|entry| self.contains(&entry.key));
+        entries.sort_by_key(|entry| entry.create_revision);
+        Ok(entries)
+    }
+
     /// Returns whether a key belongs to this queue. A native one excludes the locks whose names have its own as a prefix.
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         key.starts_with(&self.prefix)
@@ -91,7 +101,8 @@ pub(crate) async fn rivals(client: &Client, kind: Kind, name: &[u8]) -> Result<V
     if oldest.is_empty() || !may_use(client, &prefix).await? {
         return Ok(oldest);
     }
-    let mut entries = client.read_all(crate::prefix(&prefix)).await?;
+    let read = client.range(crate::prefix(&prefix)).consistency(Consistency::Linearizable);
+    let mut entries = read.read_all().await?;
     entries.retain(|entry| lock_queue(&entry.key, entry.lease) == Some(&queue));
     Ok(entries)
 }
@@ -105,7 +116,7 @@ pub(crate) async fn wait_for_rival(
 ) -> Result<()> {
     let prefix = Queue::new(kind.other(), name).prefix;
     if retry_transient(|| may_use(client, &prefix)).await? {
-        return client.wait_for_deletion(&entry.key, entry.create_revision).await;
+        return client.wait_for_deletion(&entry.key, Some(entry.create_revision)).await;
     }
     tokio::time::sleep(POLL_INTERVAL).await;
     Ok(())
@@ -153,7 +164,7 @@ pub fn native_lock_of(key: &Bytes) -> Option<Bytes> {
 pub async fn queues(client: &Client, kind: Kind) -> Result<Vec<(Bytes, Vec<KeyValue>)>> {
     let keys: Vec<KeyValue> = match kind {
         Kind::Native => {
-            let unscoped = client.read_all(crate::prefix(NATIVE_LOCKS)).await?;
+            let unscoped = client.range(crate::prefix(NATIVE_LOCKS)).read_all().await?;
             // Locks in scopes have no common prefix. Finding them is best effort: older nodes cannot.
             let mut others = lock_keys(client, None).await.unwrap_or_default();
             others.retain(|entry| !entry.key.starts_with(NATIVE_LOCKS.as_bytes()));

@@ -1,6 +1,11 @@
-//! Leases, locks and fencing.
+//! Leases, sessions, locks and fencing.
 
 pub(crate) mod fence;
+pub(crate) mod guard;
+pub(crate) mod keeper;
 pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod lock_kind;
+mod place;
+mod registration;
+pub(crate) mod session;

@@ -203,7 +203,7 @@ where
     loop {
         match request().await {
             // Some of these are immediate, such as the refusal of a rate.
-            Err(error) if error.is_retryable() || error.kind() == ErrorKind::OutcomeUnknown => {
+            Err(error) if error.is_transient() => {
                 sleep(backoff.next_delay()).await;
             }
             result => return result,

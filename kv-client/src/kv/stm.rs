@@ -16,7 +16,7 @@ use kv_types::{
 
 use crate::client::Client;
 use crate::coordination::fence::Fence;
-use crate::coordination::lock::LockGuard;
+use crate::coordination::guard::LockGuard;
 use crate::error::{Effect, Error, ErrorKind, Result, mismatch};
 use crate::kv::consistency::Consistency;
 use crate::kv::keys::{IntoBytes, check_key, check_value};

@@ -15,8 +15,8 @@ use kv_types::{
 
 use crate::client::Client;
 use crate::coordination::fence::Fence;
+use crate::coordination::guard::LockGuard;
 use crate::coordination::lease::Lease;
-use crate::coordination::lock::LockGuard;
 use crate::error::{Effect, Result, mismatch};
 use crate::kv::keys::IntoBytes;
 use crate::kv::operation::{Conditional, Cursor, Deleted, Page, Written};

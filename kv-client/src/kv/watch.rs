@@ -132,10 +132,15 @@ impl Client {
         }
     }
 
-    /// Waits until the key that was created at this revision is deleted.
-    pub(crate) async fn wait_for_deletion(&self, key: &Bytes, created: Revision) -> Result<()> {
-        let is_same_key =
-            |found: Option<&KeyValue>| found.is_some_and(|it| it.create_revision == created);
+    /// Waits until a key does not exist. With `created`, a key that was created at another revision counts as another one.
+    pub(crate) async fn wait_for_deletion(
+        &self,
+        key: &Bytes,
+        created: Option<Revision>,
+    ) -> Result<()> {
+        let is_same_key = |found: Option<&KeyValue>| {
+            found.is_some_and(|it| created.is_none_or(|created| it.create_revision == created))
+        };
         let mut feed = Feed::new(self.watch(only(key)));
         loop {
             let read = self.get(key).consistency(Consistency::Linearizable).with_revision();

@@ -98,7 +98,10 @@ impl Background {
         let task = Mutex::new(self.spawn(start()));
         let resident = Arc::new(Resident { start: Box::new(start), task });
         let residents = &mut self.0.write().residents;
-        residents.retain(|it| it.strong_count() > 0);
+        if residents.len() == residents.capacity() {
+            residents.retain(|it| it.strong_count() > 0);
+            residents.reserve(residents.len());
+        }
         residents.push(Arc::downgrade(&resident));
         resident
     }

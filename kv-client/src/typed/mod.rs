@@ -367,7 +367,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     /// # Errors
     /// [`BadInput`](crate::ErrorKind::BadInput) if a key holds something else; or any read error.
     pub async fn list(&self) -> Result<Vec<Versioned<T>>> {
-        let items = self.client.read_all(prefix(&self.prefix)).await?;
+        let items = self.client.range(prefix(&self.prefix)).read_all().await?;
         items.into_iter().map(|found| self.decode(&found)).collect()
     }
 

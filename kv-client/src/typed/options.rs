@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::{Codec, Typed};
 use crate::client::Client;
+use crate::coordination::guard::LockGuard;
 use crate::coordination::lease::Lease;
-use crate::coordination::lock::LockGuard;
 use crate::kv::operation::{Delete, Lifetime, Put};
 
 impl<T, C: Codec> Typed<T, C> {

@@ -112,7 +112,7 @@ fn revoked_lease_is_not_renewed_while_the_leader_applies_nothing() {
             let (at_leader, etcd_at_leader) =
                 (cluster.client_of(leader), cluster.etcd(leader).await);
             let natives =
-                join_all([&client, &at_leader].map(async |it| it.keep_alive(&[lease]).await));
+                join_all([&client, &at_leader].map(async |it| it.renew_leases(&[lease]).await));
             let etcds = join_all([&etcd, &etcd_at_leader].map(|it| renew(it, lease)));
             let resume = async {
                 sleep(Duration::from_secs(1)).await;

@@ -22,7 +22,7 @@ async fn plan(kv: &Client) -> TakeoverPlan {
 }
 
 async fn is_renewed(kv: &Client, lease: LeaseId) -> bool {
-    kv.keep_alive(&[lease]).await.unwrap()[0].is_some()
+    kv.renew_leases(&[lease]).await.unwrap()[0].is_some()
 }
 
 /// Returns the verdict on the list of lost writes, once exactly the nodes `ids` are superseded.

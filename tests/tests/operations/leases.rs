@@ -103,7 +103,7 @@ impl Session {
             }
         };
         let native = async {
-            let ttls = self.native.keep_alive(&[LeaseId(id.cast_unsigned())]).await;
+            let ttls = self.native.renew_leases(&[LeaseId(id.cast_unsigned())]).await;
             ttls.map(|it| record("a native", it[0].is_some())).map_err(|it| it.to_string())
         };
         let etcd = async {

@@ -247,7 +247,7 @@ async fn reads_and_renewals_continue_with_a_full_and_a_frozen_follower() {
     client.put("key", "during").timeout(Duration::from_millis(500)).await.unwrap_err();
 
     assert_eq!(client.get("key").await.unwrap().unwrap().value, "before");
-    assert_eq!(client.keep_alive(&[lease]).await.unwrap(), [Some(TTL)]);
+    assert_eq!(client.renew_leases(&[lease]).await.unwrap(), [Some(TTL)]);
     let request = RangeRequest { key: "key".into(), ..RangeRequest::default() };
     let found: RangeResponse = etcd.ask("etcdserverpb.KV/Range", &request).await.unwrap();
     assert_eq!(found.kvs[0].value, "before");
@@ -256,7 +256,7 @@ async fn reads_and_renewals_continue_with_a_full_and_a_frozen_follower() {
     assert_eq!(renewed.unwrap().ttl, TTL.as_secs().cast_signed());
     let through_full = machines.client(&[full, lead.node]);
     assert_eq!(through_full.get("key").await.unwrap().unwrap().value, "before");
-    assert_eq!(through_full.keep_alive(&[lease]).await.unwrap(), [Some(TTL)]);
+    assert_eq!(through_full.renew_leases(&[lease]).await.unwrap(), [Some(TTL)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

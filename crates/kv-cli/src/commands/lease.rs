@@ -25,7 +25,7 @@ pub(crate) async fn lease(global: &Global, args: Lease) -> Result<(), Failure> {
             })?;
         }
         Lease::Keepalive { ids } => {
-            let ttls = kv.keep_alive(&ids).await.map_err(Failure::Write)?;
+            let ttls = kv.renew_leases(&ids).await.map_err(Failure::Write)?;
             let mut ended = false;
             for (id, ttl) in ids.iter().zip(ttls) {
                 ended |= ttl.is_none();

@@ -129,7 +129,11 @@ async fn acquire(
             () = too_long => Failure::No,
         }
     };
-    let acquired = lock.acquire_unless(cancelled, on_wait).await.map_err(|error| {
+    let acquired = tokio::select! {
+        acquired = lock.acquire_reporting(on_wait) => acquired.map(Ok),
+        failure = cancelled => kv.close().await.map(|()| Err(failure)),
+    };
+    let acquired = acquired.map_err(|error| {
         if args.etcd || error.kind() != kv_client::ErrorKind::Denied {
             return Failure::Write(error);
         }

@@ -71,7 +71,7 @@ impl<'a> Holders<'a> {
 
     pub(super) async fn renew(&self) {
         loop {
-            drop(self.kv.with_timeout(ATTEMPT).keep_alive(&[self.lease]).await);
+            drop(self.kv.with_timeout(ATTEMPT).renew_leases(&[self.lease]).await);
             sleep(ATTEMPT).await;
         }
     }

@@ -113,7 +113,7 @@ async fn renew(world: &World<'_>, kv: &Client, lease: LeaseId) -> kv_client::Res
             Err(error) => etcd.wait_failed("a stream of renewals", error),
         }
     }
-    Ok(kv.keep_alive(&[lease]).await?[0].is_some())
+    Ok(kv.renew_leases(&[lease]).await?[0].is_some())
 }
 
 /// Renews the lease on a stream that first names a few unknown ones.

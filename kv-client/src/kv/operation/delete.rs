@@ -16,7 +16,7 @@ use super::Conditional;
 use super::single::SingleWrite;
 use crate::client::Client;
 use crate::coordination::fence::Fence;
-use crate::coordination::lock::LockGuard;
+use crate::coordination::guard::LockGuard;
 use crate::error::{Effect, Error, Result, mismatch};
 use crate::kv::keys::{IntoBytes, check_key};
 

@@ -451,10 +451,10 @@ impl IntoFuture for Count {
     }
 }
 
-impl Client {
-    /// Reads all keys of a range at one revision.
-    pub(crate) async fn read_all(&self, range: KeyRange) -> Result<Vec<KeyValue>> {
-        restart_if_compacted(|| self.range(range.clone()).stream().try_collect()).await
+impl Range {
+    /// Reads all items, at one revision.
+    pub(crate) async fn read_all(self) -> Result<Vec<KeyValue>> {
+        restart_if_compacted(|| self.clone().stream().try_collect()).await
     }
 }
 

@@ -70,7 +70,7 @@ async fn renew(kv: Client, leases: Leases) {
         let ids: Vec<LeaseId> = leases.lock().keys().copied().collect();
         for ids in ids.chunks(10_000) {
             // A failed renewal is retried in the next round.
-            drop(kv.keep_alive(ids).await);
+            drop(kv.renew_leases(ids).await);
         }
     }
 }
@@ -150,7 +150,7 @@ impl Copy {
     /// Suspends the expiry of leases for the full [`HOLD_TTL`].
     pub(crate) async fn hold_leases(&self) -> Result<(), ImportError> {
         self.grant(LEASE_HOLD, HOLD_TTL).await?;
-        self.kv.keep_alive(&[LEASE_HOLD]).await.map(drop).map_err(ImportError::Write)
+        self.kv.renew_leases(&[LEASE_HOLD]).await.map(drop).map_err(ImportError::Write)
     }
 
     /// Copies a lease, which does not expire during the import.

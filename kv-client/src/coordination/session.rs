@@ -1,0 +1,308 @@
+//! [`Session`]: a lease that is replaced whenever it is lost, and the registrations and locks on it.
+//!
+//! After a loss, its task grants a new lease, moves the registrations to that, and only then revokes the old one. The cluster
+//! often still has the old lease after an outage, and the registrations then never disappear.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt as _, stream};
+use kv_types::LeaseId;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::{sleep, timeout};
+
+use crate::client::Client;
+use crate::coordination::keeper::RENEWED_AFTER;
+use crate::coordination::lease::Lease;
+use crate::coordination::registration::Registrations;
+use crate::error::{Effect, Error, ErrorKind, Result};
+use crate::net::background::Resident;
+
+/// The pause after an error that passes by itself.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// The presence of a program in the cluster: its registrations and locks, on one lease. Created by [`Client::session`].
+///
+/// ```
+/// # kv_server::testing::run(async |kv| {
+/// use std::time::Duration;
+///
+/// let session = kv.session(Duration::from_secs(10)).await?;
+/// session.register("services/web-7", "10.0.0.7:80").await?;
+/// let leader = session.lock("leader").value("web-7").acquire().await?;
+/// assert_eq!(kv.get("services/web-7").await?.map(|it| it.lease), Some(session.lease()));
+///
+/// session.close().await?;
+/// assert!(leader.is_lost() && !kv.exists("services/web-7").await?);
+/// # Ok(()) });
+/// ```
+///
+/// * **It outlasts its lease.** If that is lost, as in a long outage, the session takes a new one and writes its registrations
+///   again. [`events`](Self::events) reports both. The locks that it held are lost, and those that it awaits are queued for again.
+/// * **It ends in one revision**: when it is [closed](Self::close), when its last clone and guard are dropped, or a TTL after the
+///   program has died.
+#[derive(Clone, Debug)]
+#[must_use = "the session ends when it is dropped"]
+pub struct Session(Arc<Owner>);
+
+/// A change in the state of a [`Session`].
+///
+/// [Example](Session::events)
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SessionEvent {
+    /// The lease may have ended, so the registrations may be gone, and all locks are lost.
+    Lost,
+    /// The session has a new lease, and has written its registrations again.
+    Restored,
+}
+
+/// The part that only the handles hold, so that dropping the last one ends the session.
+#[derive(Debug)]
+struct Owner {
+    shared: Arc<Shared>,
+    /// For each name, the right of one task to be in the queue of that lock.
+    turns: Mutex<HashMap<Bytes, Weak<Semaphore>>>,
+    _task: Arc<Resident>,
+}
+
+#[derive(Debug)]
+pub(super) struct Shared {
+    pub(super) client: Client,
+    pub(super) registrations: Registrations,
+    ttl: Duration,
+    state: watch::Sender<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    lease: Arc<Lease>,
+    /// The number of events so far. They alternate, so it is odd from a loss until the session is restored.
+    events: u64,
+    /// The reason why it is not restored yet.
+    error: Option<Error>,
+    is_closed: bool,
+}
+
+impl Client {
+    /// Opens a session. If the program dies, its registrations and locks end after `ttl`, which is at least 500 ms.
+    /// [Example](Session)
+    ///
+    /// # Errors
+    /// Any write error; [`Closed`](ErrorKind::Closed).
+    pub async fn session(&self, ttl: Duration) -> Result<Session> {
+        let lease = self.lease(ttl).keep_alive().await?.into();
+        let state = watch::Sender::new(State { lease, events: 0, error: None, is_closed: false });
+        let (client, registrations) = (self.clone(), Registrations::default());
+        let shared = Arc::new(Shared { client, registrations, ttl, state });
+        let kept = Arc::clone(&shared);
+        let _task = self.background().keep_running(move || Box::pin(Arc::clone(&kept).keep()));
+        Ok(Session(Arc::new(Owner { shared, turns: Mutex::default(), _task })))
+    }
+}
+
+impl Session {
+    /// Returns the current lease, to attach keys that should not be written again after a loss. [Example](Self)
+    #[must_use]
+    pub fn lease(&self) -> LeaseId {
+        self.shared().lease().id()
+    }
+
+    /// Streams every loss and restoration from now on, until the session ends. It begins with a loss that is not repaired yet.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// use futures::StreamExt as _;
+    /// use kv_client::SessionEvent;
+    ///
+    /// let session = kv.session(std::time::Duration::from_secs(10)).await?;
+    /// session.register("services/web-7", "10.0.0.7:80").await?;
+    /// let mut events = session.events();
+    ///
+    /// kv.revoke_lease(session.lease()).await?; // Like a long outage.
+    /// assert_eq!(events.next().await, Some(SessionEvent::Lost));
+    /// assert_eq!(events.next().await, Some(SessionEvent::Restored));
+    /// assert!(kv.exists("services/web-7").await? && session.error().is_none());
+    /// # Ok(()) });
+    /// ```
+    pub fn events(&self) -> impl Stream<Item = SessionEvent> + Send + Unpin + use<> {
+        let state = self.shared().state.subscribe();
+        let seen = state.borrow().events & !1;
+        stream::unfold((state, seen), async |(mut state, seen)| {
+            let is_due = state.wait_for(|it| it.events > seen || it.is_closed);
+            let has_next = is_due.await.is_ok_and(|it| it.events > seen);
+            let event = if seen % 2 == 0 { SessionEvent::Lost } else { SessionEvent::Restored };
+            has_next.then_some((event, (state, seen + 1)))
+        })
+        .boxed()
+    }
+
+    /// Returns the error that currently keeps the session from being restored, such as an outage. [Example](Self::events)
+    #[must_use]
+    pub fn error(&self) -> Option<Error> {
+        self.shared().state.borrow().error.clone()
+    }
+
+    /// Ends the session for all its clones, and waits until its registrations are deleted and its locks are released. Stop the
+    /// work that they protect first. [Example](Self)
+    ///
+    /// # Errors
+    /// Any write error. The lease then expires.
+    pub async fn close(&self) -> Result<()> {
+        self.shared().shut();
+        self.shared().lease().end().await
+    }
+
+    pub(super) fn shared(&self) -> &Arc<Shared> {
+        &self.0.shared
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.shared().client
+    }
+
+    pub(super) async fn live_lease(&self) -> Result<Arc<Lease>> {
+        self.shared().live_lease().await
+    }
+
+    /// Waits until no other task of this session holds or awaits the lock with this name.
+    pub(super) async fn turn(&self, name: &Bytes) -> Result<OwnedSemaphorePermit> {
+        let mut state = self.shared().state.subscribe();
+        kv_runtime::select! {
+            biased;
+            _closed = state.wait_for(|state| state.is_closed) => Err(Error::closed("session")),
+            Ok(turn) = self.turns(name).acquire_owned() => Ok(turn),
+        }
+    }
+
+    pub(super) fn try_turn(&self, name: &Bytes) -> Option<OwnedSemaphorePermit> {
+        self.turns(name).try_acquire_owned().ok()
+    }
+
+    fn turns(&self, name: &Bytes) -> Arc<Semaphore> {
+        let mut turns = self.0.turns.lock();
+        if let Some(turn) = turns.get(name).and_then(Weak::upgrade) {
+            return turn;
+        }
+        if turns.len() == turns.capacity() {
+            turns.retain(|_name, turn| turn.strong_count() > 0);
+            let len = turns.len();
+            turns.reserve(len);
+        }
+        let turn = Arc::new(Semaphore::new(1));
+        turns.insert(name.clone(), Arc::downgrade(&turn));
+        turn
+    }
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        if self.shared.shut() {
+            let lease = self.shared.lease();
+            // If this fails, the lease expires.
+            drop(self.shared.client.background().spawn(async move { drop(lease.end().await) }));
+        }
+    }
+}
+
+impl Shared {
+    /// Returns the current lease, which may be lost.
+    pub(super) fn lease(&self) -> Arc<Lease> {
+        Arc::clone(&self.state.borrow().lease)
+    }
+
+    /// Returns a lease that is not lost. It waits for one within the client's timeout.
+    pub(super) async fn live_lease(&self) -> Result<Arc<Lease>> {
+        let (mut state, limit) = (self.state.subscribe(), self.client.default_timeout());
+        let is_decided = |state: &State| {
+            let is_hopeless = state.error.as_ref().is_some_and(|error| !error.is_transient());
+            state.is_closed || !state.lease.is_lost() || is_hopeless
+        };
+        drop(timeout(limit, state.wait_for(is_decided)).await);
+        match &*state.borrow() {
+            State { is_closed: true, .. } => Err(Error::closed("session")),
+            State { lease, .. } if !lease.is_lost() => Ok(Arc::clone(lease)),
+            State { error: Some(error), .. } if error.effect() == Effect::None => {
+                Err(error.clone())
+            }
+            State { .. } => {
+                let message = format!("the session did not get a new lease within {limit:?}");
+                let hint = "try again; `kvctl status` shows which nodes are down";
+                Err(Error::new(ErrorKind::Timeout, Effect::None, message, hint))
+            }
+        }
+    }
+
+    /// Waits before a request that has failed is repeated.
+    pub(super) async fn pause_after(&self, error: &Error) {
+        let pause = if error.is_transient() { RETRY } else { self.ttl / RENEWED_AFTER };
+        sleep(kv_runtime::jittered(pause)).await;
+    }
+
+    /// Ends the session in this process. Returns whether it was open.
+    fn shut(&self) -> bool {
+        let was_open = self.change(|state| {
+            state.is_closed = true;
+            state.lease.abandon();
+        });
+        self.registrations.close();
+        was_open
+    }
+
+    /// Changes the state, unless the session is closed. Returns whether it did.
+    fn change(&self, change: impl FnOnce(&mut State)) -> bool {
+        self.state.send_if_modified(|state| (!state.is_closed).then(|| change(state)).is_some())
+    }
+
+    async fn keep(self: Arc<Self>) {
+        loop {
+            let old = self.lease();
+            if self.state.borrow().events.is_multiple_of(2) {
+                old.lost().await;
+            }
+            let is_open = self.client.lease_keeper().check_open().is_ok();
+            if !is_open || !self.change(|state| state.events |= 1) {
+                break;
+            }
+            tracing::warn!(target: "kv_client::session", lease = old.id().0, "a session has lost its lease, and takes a new one");
+            let Some(lease) = self.replace_lease().await else { break };
+            kv_runtime::select! {
+                biased;
+                () = lease.lost() => {}
+                () = self.restore(&old) => {}
+            }
+        }
+        self.shut();
+    }
+
+    /// Returns `None` if the session or the client is closed first.
+    async fn replace_lease(&self) -> Option<Arc<Lease>> {
+        loop {
+            match self.client.lease(self.ttl).keep_alive().await.map(Arc::new) {
+                Ok(lease) => {
+                    let replace = |it: &mut State| (it.lease, it.error) = (lease.clone(), None);
+                    return self.change(replace).then_some(lease);
+                }
+                Err(error) if error.kind() == ErrorKind::Closed => return None,
+                Err(error) if self.change(|state| state.error = Some(error.clone())) => {
+                    self.pause_after(&error).await;
+                }
+                Err(_closed_meanwhile) => return None,
+            }
+        }
+    }
+
+    async fn restore(&self, old: &Lease) {
+        let mut restored = self.restore_registrations().await;
+        // Its locks would hold up the new lease's. If this fails, it expires.
+        drop(old.end().await);
+        while let Err(error) = restored {
+            self.change(|state| state.error = Some(error.clone()));
+            self.pause_after(&error).await;
+            restored = self.restore_registrations().await;
+        }
+        self.change(|state| (state.events, state.error) = (state.events + 1, None));
+    }
+}
