@@ -18,8 +18,8 @@ struct Limits {
 #[tokio::main]
 async fn main() -> kv_client::Result<()> {
     let kv = Client::from_env().await?;
-    let config = kv.typed::<Limits>("config/");
-    if config.create("limits", &Limits { requests: 100, burst: 10 }).await?.is_none() {
+    let config = kv.keyspace::<String, Limits>("config/");
+    if !config.create("limits", &Limits { requests: 100, burst: 10 }).await?.is_applied() {
         println!("the limits are already set");
     }
 

@@ -304,7 +304,7 @@ impl Error {
     /// ```
     /// # kv_server::testing::run(async |kv| {
     /// kv.put("limits/api", "plenty").await?;
-    /// let error = kv.typed::<u32>("limits/").get("api").await.expect_err("that is no number");
+    /// let error = kv.keyspace::<String, u32>("limits/").get("api").await.expect_err("that is no number");
     /// assert!(error.malformed_key().is_some_and(|key| key == "api"));
     /// # Ok(()) });
     /// ```

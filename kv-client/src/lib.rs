@@ -192,14 +192,14 @@
 //!
 //! # Typed values
 //!
-//! With the feature `typed`, [`Client::typed`](Client#method.typed) stores values of your own types under a prefix, as JSON or
+//! With the feature `typed`, a [keyspace](Client#method.keyspace) stores keys and values of your own types under a prefix, as JSON or
 //! with your own codec. Typed values combine with leases, locks and [transactions](Attempt#method.typed), and can be kept in a
 //! local cache, which a watch keeps current.
 //!
 //! ```
 //! # #[cfg(feature = "typed")]
 //! # kv_server::testing::run(async |kv| {
-//! let visits = kv.typed::<u64>("visits/");
+//! let visits = kv.keyspace::<String, u64>("visits/");
 //! let now = visits.update("home", |visits| visits.unwrap_or(0) + 1).await?;
 //! assert_eq!(now.value, 1);
 //!

@@ -162,7 +162,7 @@ fn transaction_starts_over_after_a_compaction() {
 #[test]
 fn floats_are_read_back_exactly_or_rejected() {
     run(async |kv| {
-        let floats = kv.typed::<Vec<Option<f64>>>("floats/");
+        let floats = kv.keyspace::<String, Vec<Option<f64>>>("floats/");
         let exact = Vec::from_iter((1..300).map(|n| Some(f64::from(n) / 7.0 * 0.37)));
         floats.put("a", &exact).await?;
         // JSON would store them as `null`.

@@ -1,22 +1,21 @@
 //! The typed cache against real nodes.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
-use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use kv_client::typed::{Cache, Codec, Json, Snapshot};
+use futures::{FutureExt as _, StreamExt as _};
+use kv_client::typed::{Cache, Codec, CodecError, Json, Snapshot, Update};
 use kv_client::{
     Connector, Credentials, Error, ErrorKind, Io, Revision,
     admin::{Permission, Secret},
     prefix,
 };
 use kv_testbed::{Setup, run, run_on};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::io::copy_bidirectional;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -24,8 +23,8 @@ use tokio::time::{Instant, sleep, timeout};
 /// Much longer than any successful step.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn values(snapshot: &Snapshot<i64>) -> Vec<(String, i64)> {
-    snapshot.iter().map(|it| (it.key.escape_ascii().to_string(), it.value)).collect()
+fn values(snapshot: &Snapshot<String, i64>) -> Vec<(String, i64)> {
+    snapshot.iter().map(|it| (it.key.clone(), it.value)).collect()
 }
 
 fn pairs<const N: usize>(pairs: [(&str, i64); N]) -> Vec<(String, i64)> {
@@ -69,7 +68,7 @@ impl Connector for Cable {
 fn snapshots_never_show_part_of_a_transaction() {
     run(async |kv| {
         kv.put_many([("n/a", "0"), ("n/b", "0")]).await?;
-        let mut cache = kv.typed::<i64>("n/").cache().await?;
+        let mut cache = kv.keyspace::<String, i64>("n/").cache().await?;
         let first = cache.snapshot();
         let writer = kv_runtime::spawn(async move {
             for n in 1..=50 {
@@ -93,7 +92,7 @@ fn snapshots_never_show_part_of_a_transaction() {
 #[test]
 fn loads_several_pages() {
     run(async |kv| {
-        let texts = kv.typed::<String>("text/");
+        let texts = kv.keyspace::<String, String>("text/");
         for key in ["a", "b", "c", "d", "e"] {
             texts.put(key, &key.repeat(600_000)).await?;
         }
@@ -109,7 +108,7 @@ fn reaches_revisions_that_changed_other_keys() {
         // Shorter than a long poll, which would eventually report the revision.
         let builder = cluster.client_builder(&[1]);
         let kv = builder.timeout(Duration::from_secs(2)).connect().await?;
-        let mut cache = kv.typed::<i64>("n/").cache().await?;
+        let mut cache = kv.keyspace::<String, i64>("n/").cache().await?;
         let other = cluster.client().put("other", "").await?.revision;
         assert_eq!(cache.wait_for_revision(other).await?.revision(), other);
         assert!(cache.changed().now_or_never().is_none(), "no cached key has changed");
@@ -127,10 +126,11 @@ fn reaches_revisions_that_changed_other_keys() {
 fn undecodable_value_affects_only_its_key() {
     run(async |kv| {
         kv.put_many([("app/n/a", "one"), ("app/n/b", "2")]).await?;
-        let cache = kv.scoped("app/").typed::<i64>("n/").cache().await?;
+        let cache = kv.scoped("app/").keyspace::<String, i64>("n/").cache().await?;
         let error = cache.get("a").expect_err("it is no number");
         assert!(error.to_string().starts_with("cannot decode the value of app/n/a"), "{error}");
         assert_eq!(values(&cache.snapshot()), pairs([("b", 2)]));
+        assert_eq!(cache.error(), Some(error));
 
         kv.put_many([("app/n/a", "1"), ("app/n/b", "two")]).await?;
         let now = cache.sync().await?;
@@ -154,7 +154,7 @@ fn reports_an_outage_and_reloads_after_compaction() {
         let builder =
             builder.connector(Arc::new(Cable(cut.subscribe(), cluster.connector().clone())));
         let reader = builder.timeout(Duration::from_secs(1)).connect().await?;
-        let mut cache = reader.typed::<i64>("n/").cache().await?;
+        let mut cache = reader.keyspace::<String, i64>("n/").cache().await?;
 
         cut.send_replace(true);
         let cut_at = Instant::now();
@@ -177,7 +177,7 @@ fn reports_an_outage_and_reloads_after_compaction() {
 
 /// Reads the error of a cache when it is woken, like a reader on another thread that runs at once.
 struct EagerReader {
-    cache: Cache<i64>,
+    cache: Cache<String, i64>,
     error: OnceLock<Option<Error>>,
 }
 
@@ -203,7 +203,7 @@ fn update_clears_its_error_before_it_wakes_a_reader() {
         let (admin, kv) = (login("admin").connect().await?, login("reader").connect().await?);
 
         for must_reload in [false, true] {
-            let mut cache = kv.typed::<i64>("n/").cache().await?;
+            let mut cache = kv.keyspace::<String, i64>("n/").cache().await?;
             admin.access().deny("readers", read()).await?;
             eventually(|| cache.error().is_some()).await;
             admin.put("n/a", "1").await?;
@@ -226,7 +226,7 @@ fn leaves_a_partitioned_leader() {
     run_on(3, async |cluster| {
         let kv = cluster.client();
         kv.put("n/a", "1").await?;
-        let mut cache = kv.typed::<i64>("n/").cache().await?;
+        let mut cache = kv.keyspace::<String, i64>("n/").cache().await?;
         let leader = kv.cluster().status().await?.leader.ok_or("there is a leader")?;
         cluster.partition(&[leader]);
         cluster.client().put("n/a", "2").await?;
@@ -236,17 +236,16 @@ fn leaves_a_partitioned_leader() {
 }
 
 /// JSON, with a receiver that shows whether any copy of the codec is alive.
-#[derive(Clone)]
 struct Tracked {
     _alive: watch::Receiver<()>,
 }
 
-impl Codec for Tracked {
-    fn encode<T: Serialize>(&self, value: &T) -> Result<Vec<u8>, String> {
+impl Codec<i64> for Tracked {
+    fn encode(&self, value: &i64) -> Result<Vec<u8>, CodecError> {
         Json.encode(value)
     }
 
-    fn decode<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, String> {
+    fn decode(&self, bytes: &[u8]) -> Result<i64, CodecError> {
         assert_ne!(bytes, b"panic", "a bug in the codec");
         Json.decode(bytes)
     }
@@ -256,7 +255,7 @@ impl Codec for Tracked {
 fn task_ends_with_the_last_clone() {
     run(async |kv| {
         let (codec, _alive) = watch::channel(());
-        let cache = kv.typed_with::<i64, _>("n/", Tracked { _alive }).cache().await?;
+        let cache = kv.keyspace_with::<String, i64>("n/", Tracked { _alive }).cache().await?;
         let mut clone = cache.clone();
         drop(cache);
         kv.put("n/a", "1").await?;
@@ -272,7 +271,7 @@ fn panic_of_the_task_is_reported() {
     // Any panic would end a simulation.
     kv_server::testing::run(async |kv| {
         let (_codec, _alive) = watch::channel(());
-        let mut cache = kv.typed_with::<i64, _>("n/", Tracked { _alive }).cache().await?;
+        let mut cache = kv.keyspace_with::<String, i64>("n/", Tracked { _alive }).cache().await?;
         kv.put("n/a", "panic").await?;
         let error = timeout(TIMEOUT, cache.changed()).await?.expect_err("the task has ended");
         assert_eq!(cache.error(), Some(error));
@@ -283,7 +282,7 @@ fn panic_of_the_task_is_reported() {
 #[test]
 fn cache_reloads_from_a_recreated_cluster() {
     Setup::nodes(1).run(async |cluster| {
-        let numbers = cluster.client().typed::<u32>("n/");
+        let numbers = cluster.client().keyspace::<String, u32>("n/");
         for value in 0..5 {
             numbers.put("old", &value).await.unwrap();
         }
@@ -294,9 +293,73 @@ fn cache_reloads_from_a_recreated_cluster() {
         cluster.wipe(1);
         cluster.restart(1).await;
         cluster.leader().await;
+        let mut updates = cache.updates().skip(1);
+        eventually(|| cache.error().is_some_and(|it| it.kind() == ErrorKind::AnotherCluster)).await;
+        assert!(cache.get("old").unwrap().is_some(), "an empty cluster does not empty it");
         let written = cluster.client().put("n/new", "7").await.unwrap();
         assert!(written.revision < old_revision);
         let snapshot = cache.sync().await.unwrap();
         assert_eq!(snapshot.iter().map(|it| it.value).collect::<Vec<_>>(), [7]);
+        assert_eq!(changed(&updates.next().await.unwrap()), "new:-/7 old:4/-");
     });
+}
+
+/// Shows each change as its key with the old and the new value.
+fn changed<V: ToString>(update: &Update<String, V>) -> String {
+    let changes = update.changes.iter().map(|it| {
+        let old = it.old.as_ref().map_or("-".to_owned(), |old| old.value.to_string());
+        let new = match &it.new {
+            Ok(new) => new.as_ref().map_or("-".to_owned(), |new| new.value.to_string()),
+            Err(_malformed) => "?".to_owned(),
+        };
+        format!("{}:{old}/{new}", it.key)
+    });
+    changes.collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn updates_are_revisions_in_step_with_the_contents() {
+    run(async |kv| {
+        kv.put("n/a", "1").await?;
+        let updates = kv.keyspace::<String, i64>("n/").cache().await?.updates();
+        kv.put_many([("n/b", "2"), ("n/a", "3"), ("other", "")]).await?;
+        kv.put("other", "").await?;
+        kv.put("n/a", "typo").await?;
+        kv.delete(prefix("n/")).await?;
+        let updates = updates.take(4).map(|it| (changed(&it), values(&it.snapshot)));
+        let expected = [
+            ("a:-/1", pairs([("a", 1)])),
+            ("a:1/3 b:-/2", pairs([("a", 3), ("b", 2)])),
+            ("a:3/?", pairs([("b", 2)])),
+            ("a:-/- b:2/-", pairs([])),
+        ];
+        assert_eq!(updates.collect::<Vec<_>>().await, expected.map(|it| (it.0.to_owned(), it.1)));
+        Ok(())
+    });
+}
+
+#[test]
+fn slow_reader_of_updates_misses_no_change() {
+    for (revisions, expected_updates) in [(256, 256), (257, 1)] {
+        run(async |kv| {
+            let numbers = kv.keyspace::<u8, u32>("n/");
+            let cache = numbers.cache().await?;
+            let mut updates = cache.updates().skip(1);
+            for number in 0..revisions {
+                numbers.put(u8::try_from(number % 100)?, &number).await?;
+            }
+            let (last, mut copy, mut count) = (cache.sync().await?, BTreeMap::new(), 0);
+            while let Some(Some(update)) = updates.next().now_or_never() {
+                copy.extend(
+                    update.changes.into_iter().map(|it| (it.key, it.new.unwrap().unwrap())),
+                );
+                assert!(copy.values().map(|it| &**it).eq(update.snapshot.iter()));
+                count += 1;
+                tokio::task::yield_now().await;
+            }
+            assert!(copy.values().map(|it| &**it).eq(last.iter()));
+            assert_eq!(count, expected_updates);
+            Ok(())
+        });
+    }
 }

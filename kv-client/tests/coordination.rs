@@ -122,7 +122,7 @@ fn range_in_transaction_returns_a_cursor() {
 fn updates_keep_the_lease() {
     run(async |kv| {
         let lease = kv.lease(LONG).await?;
-        let ages = kv.typed::<u32>("age/");
+        let ages = kv.keyspace::<String, u32>("age/");
         kv.put("age/Ada", "36").lease(&lease).await?;
         let held = async |value: &str| -> Result<bool> {
             let found = kv.get("age/Ada").await?;
@@ -130,9 +130,9 @@ fn updates_keep_the_lease() {
         };
         let updated = ages.update("Ada", |age| age.unwrap_or(0) + 1).await?;
         assert!(held("37").await?, "update");
-        assert!(ages.replace(&updated, &38).await?.is_some(), "no conflict");
+        assert!(ages.replace(&updated, &38).await?.is_applied(), "no conflict");
         assert!(held("38").await?, "replace");
-        assert!(ages.replace(&updated, &1).await?.is_none(), "it was changed since");
+        assert!(!ages.replace(&updated, &1).await?.is_applied(), "it was changed since");
         kv.transact(async |attempt| {
             attempt.get("age/Ada").await?;
             attempt.put("age/Ada", "39");
@@ -142,7 +142,7 @@ fn updates_keep_the_lease() {
         .await?;
         assert!(held("39").await?, "transact");
         let bob = ages.get("Bob").await?.ok_or("it was written")?;
-        assert!(ages.replace(&bob, &41).await?.is_some(), "without a lease");
+        assert!(ages.replace(&bob, &41).await?.is_applied(), "without a lease");
         assert_eq!(lease.revoke().await?.count, 1, "only the attached key is deleted");
         Ok(())
     });

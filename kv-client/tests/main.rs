@@ -8,9 +8,13 @@ mod cache;
 mod client;
 mod coordination;
 mod environment;
+#[cfg(feature = "typed")]
+mod evolution;
 mod fake;
 mod fencing;
 mod host_names;
+#[cfg(feature = "typed")]
+mod lists;
 #[cfg(feature = "typed")]
 mod optimistic;
 mod queue;

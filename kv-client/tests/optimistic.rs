@@ -39,7 +39,7 @@ fn update_gives_up_under_constant_conflicts() {
         let other = cluster.client();
         other.put("n/hot", "0").await?;
         let builder = Client::builder().endpoints(cluster.endpoints());
-        let counters = builder.timeout(TIMEOUT).connect().await?.typed::<u64>("n/");
+        let counters = builder.timeout(TIMEOUT).connect().await?.keyspace::<String, u64>("n/");
         let mut attempts = 0;
         let update = counters.update("hot", |old| {
             attempts += 1;
@@ -126,7 +126,7 @@ fn a_retry_does_not_write_just_before_the_deadline() {
 fn concurrent_updates_and_increments_are_all_counted() {
     run(async |kv| {
         let kv = kv.with_timeout(Duration::MAX);
-        let counters = kv.typed::<u64>("n/");
+        let counters = kv.keyspace::<String, u64>("n/");
         let updates = (0..20).map(|_| counters.update("hot", |old| old.unwrap_or(0) + 1));
         let increments = (0..20).map(|_| kv.increment("n/hot", 1));
         tokio::try_join!(try_join_all(updates), try_join_all(increments))?;
@@ -141,7 +141,8 @@ async fn timeout_covers_every_request_of_a_call() {
     fake.always(1, Some(Act::Never));
     let builder = Client::builder().connector(fake.connector().await).endpoints([fake.address(1)]);
     let kv = builder.timeout(LONG).connect_lazily().expect("the settings are valid");
-    let (limited, numbers) = (kv.with_timeout(TIMEOUT).scoped("app/"), kv.typed::<u64>("n/"));
+    let (limited, numbers) =
+        (kv.with_timeout(TIMEOUT).scoped("app/"), kv.keyspace::<String, u64>("n/"));
     let numbers = numbers.with_ttl(LONG).with_timeout(TIMEOUT);
     let started = Instant::now();
     let results = tokio::join!(
@@ -149,7 +150,7 @@ async fn timeout_covers_every_request_of_a_call() {
         limited.increment("a", 1),
         numbers.put("a", &1),
         numbers.update("a", |_old| 1),
-        numbers.list(),
+        numbers.list().into_future(),
     );
     assert_matches!(results, (Err(_), Err(_), Err(_), Err(_), Err(_)));
     assert!(started.elapsed().as_secs() <= TIMEOUT.as_secs(), "by the paused clock");

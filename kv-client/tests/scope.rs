@@ -219,7 +219,7 @@ fn errors_name_full_keys() {
             app.increment("n/1", 1).await.err(),
             app.put_many([("n/1", ""), ("n/1", "")]).await.err(),
             #[cfg(feature = "typed")]
-            app.typed::<u32>("n/").get("1").await.err(),
+            app.keyspace::<String, u32>("n/").get("1").await.err(),
         ] {
             let error = error.ok_or("the call fails")?;
             assert!(error.to_string().contains("app/n/1"), "{error}");

@@ -86,6 +86,12 @@ spawnable! { |kv, key, keys|
     kv.revoke_lease(LeaseId(1));
     kv.keep_alive(LeaseId(1));
     kv.leases();
+    kv.close();
+    kv.session(Duration::MAX).await?.register(key, key);
+    kv.session(Duration::MAX).await?.unregister(key);
+    kv.session(Duration::MAX).await?.events().next();
+    kv.session(Duration::MAX).await?.lock(key).acquire().await?.publish(key);
+    kv.session(Duration::MAX).await?.close();
     kv.lock(key).holder();
     kv.lock(key).watch_holder().await?.next();
     kv.lock(key).try_acquire();
@@ -125,18 +131,21 @@ spawnable! { |kv, key, keys|
 
 #[cfg(feature = "typed")]
 spawnable! { |kv, key, keys|
-    kv.typed::<String>(key).get(key);
-    kv.typed(key).put(key, &keys[0]);
-    kv.typed(key).create(key, &keys[0]);
-    kv.typed(key).replace(&kv.typed(key).list().await?[0], &keys[0]);
-    kv.typed::<String>(key).update(key, |old| old.unwrap_or_default() + key);
-    kv.typed::<String>(key).try_update(key, |old| old.ok_or(BoxError::from(key)));
-    kv.typed::<String>(key).delete(key);
-    kv.typed::<String>(key).delete_if_unchanged(&kv.typed(key).list().await?[0]);
-    kv.typed::<String>(key).snapshot();
-    kv.typed(key).with_ttl(Duration::MAX).fenced_by(&kv.lock(key).acquire().await?).put(key, &keys[0]);
+    kv.keyspace::<String, String>(key).get(key);
+    kv.keyspace::<String, _>(key).put(key, &keys[0]);
+    kv.keyspace::<String, _>(key).create(key, &keys[0]);
+    kv.keyspace::<String, _>(key).replace(&kv.keyspace::<String, _>(key).list().await?[0], &keys[0]);
+    kv.keyspace::<String, String>(key).update(key, |old| old.unwrap_or_default() + key);
+    kv.keyspace::<String, String>(key).try_update(key, |old| old.ok_or(BoxError::from(key)));
+    kv.keyspace::<String, String>(key).delete(key);
+    kv.keyspace::<String, String>(key).delete_if_unchanged(&kv.keyspace::<String, _>(key).list().await?[0]);
+    kv.keyspace::<String, String>(key).list().range(key..).count();
+    kv.keyspace::<(String, u8), String>(key).list().prefix((key,)).stream().next();
+    kv.keyspace::<String, _>(key).register(&kv.session(Duration::MAX).await?, key, &keys[0]);
+    kv.keyspace::<String, String>(key).cache().await?.updates().next();
+    kv.keyspace::<String, _>(key).with_ttl(Duration::MAX).fenced_by(&kv.lock(key).acquire().await?).put(key, &keys[0]);
     async {
-        let (texts, guard) = (kv.typed::<String>(key), kv.lock(key).acquire().await?);
+        let (texts, guard) = (kv.keyspace::<String, String>(key), kv.lock(key).acquire().await?);
         kv.transact(async |attempt| {
             let mut texts = attempt.fenced_by(&guard).typed(&texts);
             texts.list().await?;
@@ -145,10 +154,10 @@ spawnable! { |kv, key, keys|
         })
         .await
     };
-    kv.typed::<String>(key).cache().await?.changed();
-    kv.typed::<String>(key).cache().await?.sync();
-    kv.typed::<String>(key).cache().await?.wait_for_revision(Revision(2));
-    kv.typed::<String>(key).watch().await?.next();
+    kv.keyspace::<String, String>(key).cache().await?.changed();
+    kv.keyspace::<String, String>(key).cache().await?.sync();
+    kv.keyspace::<String, String>(key).cache().await?.wait_for_revision(Revision(2));
+    kv.keyspace::<String, String>(key).watch().await?.next();
 }
 
 #[test]

@@ -11,7 +11,7 @@ pub(crate) async fn follow(
     prefix: &str,
     mut stop: impl Future<Output = ()> + Unpin,
 ) -> Result<()> {
-    let mut cache = kv.typed::<Value>(prefix.to_owned()).cache().await?;
+    let mut cache = kv.keyspace::<String, Value>(prefix.to_owned()).cache().await?;
     print(&cache.snapshot());
     loop {
         tokio::select! {
@@ -23,10 +23,10 @@ pub(crate) async fn follow(
     }
 }
 
-fn print(values: &Snapshot<Value>) {
+fn print(values: &Snapshot<String, Value>) {
     for (_, error) in values.errors() {
         eprintln!("skipped: {error}");
     }
-    let entries = values.iter().map(|it| (String::from_utf8_lossy(&it.key), it.value.clone()));
+    let entries = values.iter().map(|it| (it.key.clone(), it.value.clone()));
     println!("{}", entries.collect::<Value>());
 }

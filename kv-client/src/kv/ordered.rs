@@ -54,12 +54,27 @@ pub fn ordered(parts: impl Ordered) -> Bytes {
 pub trait Ordered {
     /// Appends the encoded value. [Example](Self)
     fn encode(&self, out: &mut Vec<u8>);
+
+    /// Appends the value as the whole key of a typed keyspace. Nothing follows it there, so a string needs no terminator.
+    fn encode_alone(&self, out: &mut Vec<u8>) {
+        self.encode(out);
+    }
+}
+
+impl<T: Ordered + ?Sized> Ordered for &T {
+    fn encode(&self, out: &mut Vec<u8>) {
+        T::encode(self, out);
+    }
+
+    fn encode_alone(&self, out: &mut Vec<u8>) {
+        T::encode_alone(self, out);
+    }
 }
 
 /// A byte string ends with 0 0; a 0 within it is followed by 255, so it cannot be mistaken for the end.
-impl Ordered for &[u8] {
+impl Ordered for [u8] {
     fn encode(&self, out: &mut Vec<u8>) {
-        for byte in *self {
+        for byte in self {
             out.push(*byte);
             if *byte == 0 {
                 out.push(u8::MAX);
@@ -67,19 +82,27 @@ impl Ordered for &[u8] {
         }
         out.extend([0, 0]);
     }
-}
 
-impl Ordered for &str {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.as_bytes().encode(out);
+    fn encode_alone(&self, out: &mut Vec<u8>) {
+        out.extend(self);
     }
 }
 
-impl Ordered for String {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.as_bytes().encode(out);
-    }
+macro_rules! strings {
+    ($($string:ty),*) => {$(
+        impl Ordered for $string {
+            fn encode(&self, out: &mut Vec<u8>) {
+                <[u8]>::encode(self.as_ref(), out);
+            }
+
+            fn encode_alone(&self, out: &mut Vec<u8>) {
+                <[u8]>::encode_alone(self.as_ref(), out);
+            }
+        }
+    )*};
 }
+
+strings!(str, String, Vec<u8>, Bytes);
 
 impl Ordered for bool {
     fn encode(&self, out: &mut Vec<u8>) {

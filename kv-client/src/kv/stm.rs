@@ -4,11 +4,11 @@
 //! nothing it has read has changed; otherwise the body runs again. So it should have no other side effects: it may run several
 //! times, but its writes take effect once.
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "any other response is a bug in the node")]
-
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use bytes::Bytes;
+use futures::TryStreamExt as _;
 use kv_types::{
     Check, Compare, CompareKeys, KeyRange, KeyValue, LeaseId, Relation, Response, Revision,
     Transaction, TransactionOperation, WriteOperation, ttl::Ttls,
@@ -19,10 +19,14 @@ use crate::coordination::fence::Fence;
 use crate::coordination::guard::LockGuard;
 use crate::error::{Effect, Error, ErrorKind, Result, mismatch};
 use crate::kv::consistency::Consistency;
-use crate::kv::keys::{IntoBytes, check_key, check_value};
+use crate::kv::keys::{IntoBytes, check_key, check_value, only};
 use crate::kv::operation::Lifetime;
 use crate::kv::optimistic::Retries;
 use crate::kv::ttl::checked_ms;
+use crate::net::sendable::OPERATIONS_MAX;
+
+const LONG_LIST_HINT: &str =
+    "each key that a transaction lists or counts is one of its operations, so set a limit";
 
 /// One run of the body of [`Client::transact`].
 ///
@@ -52,7 +56,10 @@ pub struct Attempt {
     /// The revision that all reads see.
     revision: Revision,
     read: BTreeMap<Bytes, Read>,
+    /// The ranges of which all keys are in `read`.
     ranges: Vec<KeyRange>,
+    /// The ranges that a node has counted, with their counts. Their keys are fetched only if the run writes.
+    counted: Vec<(KeyRange, u64)>,
     /// The new values; `None` to delete the key.
     written: BTreeMap<Bytes, Option<(Bytes, Lifetime)>>,
     pub(crate) fence: Option<Fence>,
@@ -61,16 +68,25 @@ pub struct Attempt {
 }
 
 /// The state of a key when it was read; all zero if it did not exist.
-#[derive(Clone, Copy, Default, Debug)]
+#[derive(Clone, Default, Debug)]
 struct Read {
     /// The revision of its last change.
     revision: Revision,
     lease: LeaseId,
+    /// `None` also if the key was only counted.
+    value: Option<Bytes>,
+}
+
+/// The first keys of a range, from either end.
+pub(crate) struct Scan {
+    pub(crate) range: KeyRange,
+    pub(crate) limit: Option<u64>,
+    pub(crate) reverse: bool,
 }
 
 impl From<&KeyValue> for Read {
     fn from(found: &KeyValue) -> Self {
-        Self { revision: found.mod_revision, lease: found.lease }
+        Self { revision: found.mod_revision, lease: found.lease, value: Some(found.value.clone()) }
     }
 }
 
@@ -81,6 +97,7 @@ impl Attempt {
             client: client.clone(),
             read: BTreeMap::new(),
             ranges: Vec::new(),
+            counted: Vec::new(),
             written: BTreeMap::new(),
             fence: None,
             is_compacted: false,
@@ -103,23 +120,107 @@ impl Attempt {
         Ok(found.map(|found| found.value))
     }
 
-    /// Reads a range as it was when this run began; its own writes are not included. [Example](Self)
+    /// Reads a range as it was when this run began, with its own writes applied. Those have the revision 0. [Example](Self)
     ///
     /// # Errors
     /// Any read error.
     pub async fn range(&mut self, range: KeyRange) -> Result<Vec<KeyValue>> {
-        let first = self.client.range(range.clone()).consistency(Consistency::Session);
-        let mut page = self.note_compaction(first.clone().at(self.revision).await)?;
-        let mut items = page.items;
-        while let Some(next) = page.next {
-            page = self.note_compaction(first.clone().from(next).await)?;
-            items.append(&mut page.items);
+        self.scan(Scan { range, limit: None, reverse: false }).await
+    }
+
+    pub(crate) async fn scan(&mut self, scan: Scan) -> Result<Vec<KeyValue>> {
+        self.scan_with_own_writes(scan, true).await
+    }
+
+    pub(crate) async fn count(&mut self, scan: Scan) -> Result<u64> {
+        if scan.limit.is_some() || self.written_in(&scan.range).next().is_some() {
+            return Ok(self.scan_with_own_writes(scan, false).await?.len() as u64);
         }
+        let count = self.client.count(scan.range.clone()).at(self.revision);
+        let count = self.note_compaction(count.consistency(Consistency::Session).await)?.count;
+        self.counted.push((scan.range, count));
+        Ok(count)
+    }
+
+    async fn scan_with_own_writes(
+        &mut self,
+        scan: Scan,
+        has_values: bool,
+    ) -> Result<Vec<KeyValue>> {
+        let deleted = self.written_in(&scan.range).filter(|(_key, it)| it.is_none()).count() as u64;
+        let enough = scan.limit.map(|limit| limit.saturating_add(deleted));
+        let stored =
+            self.fetch(Scan { range: scan.range.clone(), limit: enough, ..scan }, has_values);
+        let mut items =
+            BTreeMap::from_iter(stored.await?.into_iter().map(|it| (it.key.clone(), it)));
+        for (key, written) in self.written_in(&scan.range) {
+            match written.clone() {
+                Some((value, _lifetime)) => items.insert(key.clone(), uncommitted(key, value)),
+                None => items.remove(key),
+            };
+        }
+        let mut items = Vec::from_iter(items.into_values());
+        if scan.reverse {
+            items.reverse();
+        }
+        items.truncate(scan.limit.and_then(|it| it.try_into().ok()).unwrap_or(usize::MAX));
+        Ok(items)
+    }
+
+    /// Reads keys from the store, and makes the commit depend on them, and on there being no others up to the last one.
+    async fn fetch(&mut self, scan: Scan, has_values: bool) -> Result<Vec<KeyValue>> {
+        let Scan { mut range, limit, reverse } = scan;
+        if limit == Some(0) {
+            return Ok(Vec::new());
+        }
+        let read = self.client.range(range.clone()).at(self.revision);
+        let read = read.limit(limit.unwrap_or(u64::MAX)).consistency(Consistency::Session);
+        let read = if reverse { read.reverse() } else { read };
+        let read = if has_values { read } else { read.keys_only() };
+        let items: Vec<_> = self.note_compaction(read.stream().try_collect().await)?;
         for item in &items {
-            self.read.insert(item.key.clone(), item.into());
+            let read = self.read.entry(item.key.clone()).or_default();
+            read.revision = item.mod_revision;
+            if has_values {
+                *read = item.into();
+            }
+        }
+        match items.last().filter(|_| limit == Some(items.len() as u64)) {
+            Some(last) if reverse => range.start = last.key.clone(),
+            Some(last) => range.end = only(&last.key).end,
+            None => {}
         }
         self.ranges.push(range);
         Ok(items)
+    }
+
+    /// Fetches the keys that were counted. Only a condition on each notices its deletion.
+    async fn fetch_counted(&mut self) -> Result<()> {
+        for (range, count) in std::mem::take(&mut self.counted) {
+            if count > OPERATIONS_MAX as u64 {
+                let message = format!("a transaction that writes cannot depend on {count} keys");
+                return Err(Error::new(ErrorKind::TooLarge, Effect::None, message, LONG_LIST_HINT));
+            }
+            self.fetch(Scan { range, limit: None, reverse: false }, false).await?;
+        }
+        Ok(())
+    }
+
+    fn written_in<'a>(
+        &'a self,
+        range: &'a KeyRange,
+    ) -> impl Iterator<Item = (&'a Bytes, &'a Option<(Bytes, Lifetime)>)> {
+        let from_start =
+            self.written.range::<Bytes, _>((Bound::Included(&range.start), Bound::Unbounded));
+        from_start.take_while(|(key, _written)| range.contains(key))
+    }
+
+    /// Returns the value of a key, if this run has read or written it.
+    pub(crate) fn seen(&self, key: &Bytes) -> Option<&Bytes> {
+        match self.written.get(key) {
+            Some(written) => written.as_ref().map(|(value, _lifetime)| value),
+            None => self.read.get(key)?.value.as_ref(),
+        }
     }
 
     fn note_compaction<T>(&mut self, read: Result<T>) -> Result<T> {
@@ -192,9 +293,18 @@ impl Attempt {
         let when = if then.is_empty() { Vec::new() } else { self.conditions() };
         let operation =
             WriteOperation::Transaction(Transaction { when, then, otherwise: Vec::new() });
-        match self.client.write_with_ttls(operation, ttls, self.fence.as_ref()).await? {
-            Response::Transaction { result, .. } => Ok(result.succeeded),
-            _ => Err(mismatch(Effect::Unknown)),
+        match self.client.write_with_ttls(operation, ttls, self.fence.as_ref()).await {
+            Ok(Response::Transaction { result, .. }) => Ok(result.succeeded),
+            Err(error)
+                if error.kind() == ErrorKind::TooLarge
+                    && self.read.len() > self.written.len()
+                    && !self.ranges.is_empty() =>
+            {
+                let hint = format!("{}; {LONG_LIST_HINT}", error.hint());
+                Err(error.with_hint(hint))
+            }
+            Err(error) => Err(error),
+            Ok(_) => Err(mismatch(Effect::Unknown)),
         }
     }
 
@@ -210,6 +320,19 @@ impl Attempt {
             check: Check::ModRevision(Relation::Less, self.revision + 1),
         });
         unchanged.chain(nothing_new).collect()
+    }
+}
+
+/// Returns a key that a run has written, as its own ranges show it.
+fn uncommitted(key: &Bytes, value: Bytes) -> KeyValue {
+    let (key, none) = (key.clone(), Revision::ZERO);
+    KeyValue {
+        key,
+        value,
+        create_revision: none,
+        mod_revision: none,
+        version: 0,
+        lease: LeaseId::NONE,
     }
 }
 
@@ -301,6 +424,15 @@ impl Client {
             };
             if attempt.written.is_empty() && attempt.fence.is_none() {
                 return Ok(result);
+            }
+            if !attempt.written.is_empty() {
+                match attempt.fetch_counted().await {
+                    Err(_) if attempt.is_compacted => {
+                        retries.after_conflict().await?;
+                        continue;
+                    }
+                    fetched => fetched?,
+                }
             }
             retries.before_write()?;
             if attempt.commit().await? {

@@ -7,7 +7,7 @@ use kv_types::{
 use crate::error::{Effect, Error, ErrorKind, Result};
 
 /// The most comparisons and operations that any node accepts in a transaction.
-const OPERATIONS_MAX: usize = 100_000;
+pub(crate) const OPERATIONS_MAX: usize = 100_000;
 /// The frame less its header, the timeout and the session tag.
 const REQUEST_BYTES_MAX: usize = CLIENT_FRAME_BYTES - 128;
 

@@ -3,12 +3,10 @@
 use std::fmt;
 
 use bytes::Bytes;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
-use super::{Codec, Json, Typed, Versioned};
-use crate::error::{Error, Result};
-use crate::kv::keys::{IntoBytes, check_key, prefix};
+use super::{AsKey, Key, Keyspace, List};
+use crate::error::Result;
+use crate::kv::keys::check_key;
 use crate::kv::operation::Lifetime;
 use crate::kv::stm::Attempt;
 
@@ -16,7 +14,7 @@ use crate::kv::stm::Attempt;
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
-/// let balances = kv.typed::<i64>("balance/");
+/// let balances = kv.keyspace::<String, i64>("balance/");
 /// let guard = kv.lock("billing").acquire().await?;
 /// kv.transact(async |attempt| {
 ///     let mut balances = attempt.fenced_by(&guard).typed(&balances);
@@ -30,74 +28,65 @@ use crate::kv::stm::Attempt;
 /// # Ok(()) });
 /// ```
 ///
-/// Writes get the lease or the TTL of the [`Typed`] handle, and a write through a fenced handle fences the whole transaction.
+/// Writes get the lease or the TTL of the [`Keyspace`] handle, and a write through a fenced handle fences the whole transaction.
 /// The connection and the timeout are those of the transaction's client. If that client is [scoped](crate::Client::scoped),
 /// calls on keys outside its scope fail with [`BadInput`](crate::ErrorKind::BadInput).
-pub struct TypedAttempt<'a, T, C = Json> {
+pub struct TypedAttempt<'a, K, V> {
     attempt: &'a mut Attempt,
-    keyspace: Typed<T, C>,
+    keyspace: Keyspace<K, V>,
 }
 
 impl Attempt {
     /// Returns typed access to a keyspace in this run. A run can use any number of keyspaces. [Example](TypedAttempt)
     #[must_use]
-    pub fn typed<T, C: Codec>(&mut self, keyspace: &Typed<T, C>) -> TypedAttempt<'_, T, C> {
+    pub fn typed<K, V>(&mut self, keyspace: &Keyspace<K, V>) -> TypedAttempt<'_, K, V> {
         TypedAttempt { attempt: self, keyspace: keyspace.clone() }
     }
 }
 
-impl<T: Serialize + DeserializeOwned, C: Codec> TypedAttempt<'_, T, C> {
+impl<K: Key, V: 'static> TypedAttempt<'_, K, V> {
     /// Reads a value: the one that this run has written, or the one in the store when the run began. [Example](Self)
     ///
     /// # Errors
     /// [`BadInput`](crate::ErrorKind::BadInput) if the key holds something else; or any read error.
-    pub async fn get(&mut self, key: impl IntoBytes) -> Result<Option<T>> {
+    pub async fn get(&mut self, key: impl AsKey<K>) -> Result<Option<V>> {
         let key = self.keyspace.key(key);
         check_key(&key)?;
         let found = self.attempt.get(self.rescope(&key)?).await?;
         found.map(|value| self.keyspace.decode_value(&key, &value)).transpose()
     }
 
-    /// Reads all values, sorted by key, as they were when this run began; its own writes are not included.
+    /// Lists or counts the values as they were when this run began, with its own writes applied. Those have the revision 0.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
-    /// let (orders, totals) = (kv.typed::<u32>("order/"), kv.typed::<u64>("total/"));
-    /// orders.put("1", &30).await?;
-    /// kv.transact(async |attempt| {
-    ///     let mut total = 0;
-    ///     for order in attempt.typed(&orders).list().await? {
-    ///         total += u64::from(order.value);
-    ///         attempt.typed(&orders).delete(order.key)?;
-    ///     }
-    ///     attempt.typed(&totals).put("today", &total)
-    /// })
-    /// .await?;
-    /// assert!(orders.list().await?.is_empty());
+    /// let jobs = kv.keyspace::<u64, String>("jobs/");
+    /// jobs.put(1, &"sweep".to_owned()).await?;
+    /// let first = kv.transact(async |attempt| {
+    ///     let mut jobs = attempt.typed(&jobs);
+    ///     let Some(job) = jobs.list().limit(1).await?.pop() else { return Ok(None) };
+    ///     jobs.delete(job.key)?;
+    ///     Ok(Some(job.value))
+    /// });
+    /// assert_eq!(first.await?.as_deref(), Some("sweep"));
     /// # Ok(()) });
     /// ```
     ///
-    /// # Errors
-    /// [`BadInput`](crate::ErrorKind::BadInput) if a key holds something else; or any read error.
-    pub async fn list(&mut self) -> Result<Vec<Versioned<T>>> {
-        let mut items = self.attempt.range(prefix(self.rescope(&self.keyspace.prefix)?)).await?;
-        let scope = self.keyspace.client.scope();
-        items.retain_mut(|item| {
-            item.key = self.attempt.client.full_key(&item.key).slice(scope.len()..);
-            // The key that equals a scope's prefix is outside that scope.
-            !item.key.is_empty()
-        });
-        items.iter().map(|item| self.keyspace.decode(item)).collect()
+    /// If the transaction writes, each key that it has listed or counted is one of its 10,000 operations, so give a long list a
+    /// [limit](List::limit). Writes beyond the last key within the limit are no conflict.
+    pub fn list(&mut self) -> List<'_, K, V> {
+        List::new(self.keyspace.clone(), Some(self.attempt))
     }
 
     /// Stores a value if the run succeeds. Unless the handle sets a lease or a TTL, a key that this run has read keeps its
-    /// lease, and any other key is detached. [Example](Self)
+    /// lease, and any other key is detached. A value that it has read keeps the fields that `V` does not know. [Example](Self)
     ///
     /// # Errors
     /// [`BadInput`](crate::ErrorKind::BadInput) if the key is invalid, or the codec rejects the value.
-    pub fn put(&mut self, key: impl IntoBytes, value: &T) -> Result<()> {
-        let (key, value) = self.keyspace.encode(key, value)?;
-        let key = self.prepare_write(&key)?;
+    pub fn put(&mut self, key: impl AsKey<K>, value: &V) -> Result<()> {
+        let own = self.keyspace.key(key);
+        let key = self.prepare_write(&own)?;
+        let value = self.keyspace.encode_value(&own, value, self.attempt.seen(&key))?;
         self.attempt.put_with(key, value, self.keyspace.lifetime.unwrap_or(Lifetime::Kept));
         Ok(())
     }
@@ -106,7 +95,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> TypedAttempt<'_, T, C> {
     ///
     /// # Errors
     /// [`BadInput`](crate::ErrorKind::BadInput) if the key is invalid.
-    pub fn delete(&mut self, key: impl IntoBytes) -> Result<()> {
+    pub fn delete(&mut self, key: impl AsKey<K>) -> Result<()> {
         let key = self.prepare_write(&self.keyspace.key(key))?;
         self.attempt.delete(key);
         Ok(())
@@ -123,19 +112,11 @@ impl<T: Serialize + DeserializeOwned, C: Codec> TypedAttempt<'_, T, C> {
 
     /// Converts a key from the scope of the keyspace's client to that of the transaction's client.
     fn rescope(&self, key: &[u8]) -> Result<Bytes> {
-        let (full, scope) = (self.keyspace.client.full_key(key), self.attempt.client.scope());
-        if full.starts_with(scope) {
-            return Ok(full.slice(scope.len()..));
-        }
-        let (key, scope) = (full.escape_ascii(), scope.escape_ascii());
-        Err(Error::bad_input(
-            format!("{key} is outside the transaction's scope, {scope}"),
-            "start the transaction on a client whose scope contains the keyspace",
-        ))
+        self.keyspace.rescope(key, &self.attempt.client, "transaction")
     }
 }
 
-impl<T, C> fmt::Debug for TypedAttempt<'_, T, C> {
+impl<K, V> fmt::Debug for TypedAttempt<'_, K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TypedAttempt").field("keyspace", &self.keyspace).finish_non_exhaustive()
     }

@@ -1,16 +1,16 @@
-//! The options of a [`Typed`] handle: a lease or a TTL, a fence, and a timeout.
+//! The options of a [`Keyspace`] handle: a lease or a TTL, a fence, and a timeout.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Codec, Typed};
+use super::Keyspace;
 use crate::client::Client;
 use crate::coordination::guard::LockGuard;
 use crate::coordination::lease::Lease;
 use crate::kv::operation::{Delete, Lifetime, Put};
 
-impl<T, C: Codec> Typed<T, C> {
+impl<K, V> Keyspace<K, V> {
     /// Returns a handle that attaches every key it writes to this lease. The handle does not keep the lease alive. Of this
     /// option and [`with_ttl`](Self::with_ttl), the last one wins.
     ///
@@ -18,7 +18,7 @@ impl<T, C: Codec> Typed<T, C> {
     /// # kv_server::testing::run(async |kv| {
     /// use std::time::Duration;
     ///
-    /// let ports = kv.typed::<u16>("port/");
+    /// let ports = kv.keyspace::<String, u16>("port/");
     /// let alive = kv.lease(Duration::from_secs(10)).keep_alive().await?;
     /// ports.with_lease(&alive).put("worker-7", &8080).await?;
     /// alive.revoke().await?;
@@ -37,7 +37,7 @@ impl<T, C: Codec> Typed<T, C> {
     /// # kv_server::testing::run(async |kv| {
     /// use std::time::Duration;
     ///
-    /// let failures = kv.typed::<u32>("failed-logins/").with_ttl(Duration::from_secs(600));
+    /// let failures = kv.keyspace::<String, u32>("failed-logins/").with_ttl(Duration::from_secs(600));
     /// failures.with_timeout(Duration::from_secs(20)).update("root", |count| count.unwrap_or(0) + 1).await?;
     /// # Ok(()) });
     /// ```
@@ -60,7 +60,7 @@ impl<T, C: Codec> Typed<T, C> {
     /// ```
     /// # kv_server::testing::run(async |kv| {
     /// let guard = kv.lock("billing").acquire().await?;
-    /// let totals = kv.typed::<u64>("total/").fenced_by(&guard);
+    /// let totals = kv.keyspace::<String, u64>("total/").fenced_by(&guard);
     /// totals.put("today", &120).await?;
     ///
     /// guard.release().await?;
@@ -73,6 +73,25 @@ impl<T, C: Codec> Typed<T, C> {
         let mut fenced = self.clone();
         guard.to_fence().add_to(&mut fenced.fence);
         fenced
+    }
+
+    /// Returns a handle whose read-modify-writes store exactly what `V` encodes. Use it to remove a field from the stored values,
+    /// once no program needs it any more.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// struct Account {}
+    ///
+    /// kv.put("accounts/ci", r#"{"fax":"none"}"#).await?;
+    /// let accounts = kv.keyspace::<String, Account>("accounts/").discarding_unknown();
+    /// accounts.update("ci", Option::unwrap_or_default).await?;
+    /// assert!(kv.get("accounts/ci").await?.is_some_and(|found| found.value == "{}"));
+    /// # Ok(()) });
+    /// ```
+    #[must_use]
+    pub fn discarding_unknown(&self) -> Self {
+        Self { keeps_unknown: false, ..self.clone() }
     }
 
     /// Returns a put with this handle's options, and the deadline of `client`.

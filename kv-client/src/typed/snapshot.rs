@@ -1,129 +1,171 @@
-//! The contents of a keyspace at one revision, read from the store or from a [`Cache`](super::Cache).
+//! [`Snapshot`]: the contents of a [`Cache`](super::Cache) at one revision, and the difference between two.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_types::Revision;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use kv_types::{KeyRange, KeyValue, Revision};
+use rpds::RedBlackTreeMapSync;
 
-use super::{Codec, Typed, Versioned};
+use super::key::encoded;
+use super::list::encoded_range;
+use super::{AsKey, Key, Keyspace, Versioned};
 use crate::error::{Error, Result};
-use crate::kv::consistency::Consistency;
-use crate::kv::keys::prefix;
-use crate::kv::operation::restart_if_compacted;
 
-/// A decoded value, or the reason why it cannot be decoded.
-pub(super) type Entry<T> = Result<Arc<Versioned<T>>>;
-
-/// All values of a keyspace at one revision. Created by [`Typed::snapshot`] and
-/// [`Cache::snapshot`](super::Cache::snapshot); cheap to clone.
+/// All values of a keyspace at one revision. Created by [`Cache::snapshot`](super::Cache::snapshot).
 ///
-/// A snapshot never changes. If one is still held when the cache is updated, the cache first copies its index, though not
-/// the values. So with many keys and frequent writes, drop snapshots promptly.
+/// A snapshot never changes. It shares what has not changed since with the cache, so it is cheap to take, clone and keep.
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
 /// kv.put_many([("weight/a", "3"), ("weight/b", "5"), ("weight/c", "heavy")]).await?;
-/// let weights = kv.typed::<u32>("weight/").cache().await?.snapshot();
+/// let weights = kv.keyspace::<String, u32>("weight/").cache().await?.snapshot();
 ///
 /// assert_eq!(weights.get("a")?.map(|a| a.value), Some(3));
 /// assert_eq!(weights.iter().map(|weight| weight.value).sum::<u32>(), 8);
+/// assert_eq!(weights.range("b"..).count(), 1);
 /// for (key, error) in weights.errors() {
 ///     println!("ignoring {key:?} at revision {}: {error}", weights.revision());
 /// }
 /// assert_eq!((weights.len(), weights.is_empty()), (3, false));
 /// # Ok(()) });
 /// ```
-pub struct Snapshot<T> {
+pub struct Snapshot<K, V> {
     pub(super) revision: Revision,
-    /// The entries by key, without the prefix.
-    pub(super) entries: Arc<BTreeMap<Bytes, Entry<T>>>,
+    /// The [`Directory::cluster_number`](crate::net::endpoints::Directory::cluster_number) that the revision belongs to.
+    pub(super) cluster: u64,
+    /// Increases when the contents change, but not when only the revision does.
+    pub(super) generation: u64,
+    /// By encoded key, without the prefix. A key is in at most one of the maps.
+    values: RedBlackTreeMapSync<Bytes, Arc<Versioned<K, V>>>,
+    errors: RedBlackTreeMapSync<Bytes, Error>,
 }
 
-impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
-    /// Reads all values at the current revision. Unlike with [`list`](Self::list), a value that cannot be decoded affects
-    /// only its own key.
-    ///
-    /// ```
-    /// # kv_server::testing::run(async |kv| {
-    /// kv.put_many([("limits/api", "100"), ("limits/web", "plenty")]).await?;
-    /// let limits = kv.typed::<u32>("limits/").snapshot().await?;
-    /// assert_eq!((limits.iter().count(), limits.errors().count()), (1, 1));
-    /// # Ok(()) });
-    /// ```
-    ///
-    /// # Errors
-    /// Any read error.
-    pub async fn snapshot(&self) -> Result<Snapshot<T>> {
-        restart_if_compacted(|| self.read_pages()).await
-    }
-
-    async fn read_pages(&self) -> Result<Snapshot<T>> {
-        let range = self.client.range(prefix(&self.prefix)).consistency(Consistency::Linearizable);
-        let mut page = range.clone().await?;
-        let mut entries = BTreeMap::new();
-        loop {
-            entries.extend(
-                self.decode_items(&page.items).map(|(key, decoded)| (key, decoded.map(Arc::new))),
-            );
-            let Some(next) = page.next else { break };
-            page = range.clone().from(next).await?;
-        }
-        Ok(Snapshot { revision: page.revision, entries: Arc::new(entries) })
-    }
+/// The change of one key between two snapshots.
+///
+/// [Example](super::Cache::updates)
+#[derive(Debug)]
+pub struct Delta<K, V> {
+    /// The key.
+    pub key: K,
+    /// Its earlier value; `None` if it had none, or one that could not be decoded.
+    pub old: Option<Arc<Versioned<K, V>>>,
+    /// Its value now; `None` if it was deleted, and an error if it cannot be decoded.
+    pub new: Result<Option<Arc<Versioned<K, V>>>>,
 }
 
-impl<T> Snapshot<T> {
+impl<K, V> Snapshot<K, V> {
+    pub(super) fn empty(cluster: u64, generation: u64) -> Self {
+        let (values, errors) = (RedBlackTreeMapSync::default(), RedBlackTreeMapSync::default());
+        Self { revision: Revision::ZERO, cluster, generation, values, errors }
+    }
+
     /// Returns the revision of the store that this snapshot shows. [Example](Self)
     #[must_use]
     pub const fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// Returns the value of a key, given without the prefix. [Example](Self)
+    /// Returns the value of a key. [Example](Self)
     ///
     /// # Errors
     /// [`BadInput`](crate::ErrorKind::BadInput) if the value cannot be decoded.
-    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<&Versioned<T>>> {
-        self.entries
-            .get(key.as_ref())
-            .map(|entry| entry.as_deref().map_err(Error::clone))
-            .transpose()
+    pub fn get(&self, key: impl AsKey<K>) -> Result<Option<&Versioned<K, V>>> {
+        Ok(self.entry(&encoded(&key))?.map(Arc::as_ref))
+    }
+
+    pub(super) fn entry(&self, key: &[u8]) -> Result<Option<&Arc<Versioned<K, V>>>> {
+        self.errors.get(key).cloned().map_or_else(|| Ok(self.values.get(key)), Err)
     }
 
     /// Returns the values in key order, except those that [cannot be decoded](Self::errors). [Example](Self)
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Versioned<T>> {
-        self.entries.values().filter_map(|entry| entry.as_deref().ok())
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Versioned<K, V>> {
+        self.values.values().map(Arc::as_ref)
     }
 
-    /// Returns the keys whose values cannot be decoded, each with the reason. [Example](Self)
+    /// Like [`iter`](Self::iter), for the keys in `range`. [Example](Self)
+    pub fn range<Q: AsKey<K>>(
+        &self,
+        range: impl RangeBounds<Q>,
+    ) -> impl DoubleEndedIterator<Item = &Versioned<K, V>> {
+        let KeyRange { start, end } = encoded_range(&range);
+        let end = end.map_or(Bound::Unbounded, |end| Bound::Excluded(end.max(start.clone())));
+        self.values.range((Bound::Included(start), end)).map(|(_key, value)| value.as_ref())
+    }
+
+    /// Returns the keys that cannot be decoded, or whose values cannot, as they are stored under the prefix. Each has the reason.
+    /// [Example](Self)
     pub fn errors(&self) -> impl Iterator<Item = (&Bytes, &Error)> {
-        self.entries.iter().filter_map(|(key, entry)| Some((key, entry.as_ref().err()?)))
+        self.errors.iter()
     }
 
-    /// Returns the number of keys, including those whose values cannot be decoded. [Example](Self)
+    /// Returns the number of keys, including those that cannot be decoded. [Example](Self)
     #[must_use]
     pub fn len(&self) -> usize {
-        self.entries.len()
+        self.values.size() + self.errors.size()
     }
 
     /// Returns whether there are no keys. [Example](Self)
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.len() == 0
     }
 }
 
-impl<T> Clone for Snapshot<T> {
+impl<K: Key, V: 'static> Snapshot<K, V> {
+    /// Stores or removes a key, and returns it without the prefix.
+    pub(super) fn set(
+        &mut self,
+        keyspace: &Keyspace<K, V>,
+        key: &Bytes,
+        now: Option<&KeyValue>,
+    ) -> Bytes {
+        let key = keyspace.relative(key);
+        self.errors.remove_mut(&key);
+        match now.map(|now| keyspace.decode(now)) {
+            Some(Ok(value)) => {
+                self.values.insert_mut(key.clone(), Arc::new(Versioned { stored: None, ..value }));
+            }
+            Some(Err(error)) => {
+                // It would otherwise go unnoticed until its key is read.
+                tracing::warn!(target: "kv_client::typed::updater", "{error}");
+                self.values.remove_mut(&key);
+                self.errors.insert_mut(key.clone(), error);
+            }
+            None => _ = self.values.remove_mut(&key),
+        }
+        key
+    }
+
+    /// Returns the changes since `earlier`, among `keys` if those are known.
+    pub(super) fn since(&self, earlier: &Self, keys: Option<&[Bytes]>) -> Vec<Delta<K, V>> {
+        let delta = |key: &Bytes| {
+            let (old, new) = (earlier.entry(key), self.entry(key));
+            let revision = |it: Option<&Arc<Versioned<K, V>>>| it.map(|it| it.revision);
+            let is_same = old.clone().map(revision) == new.clone().map(revision);
+            if is_same && self.cluster == earlier.cluster {
+                return None;
+            }
+            let (old, new) = (old.ok().flatten().cloned(), new.map(Option::<&_>::cloned));
+            Some(Delta { key: K::decode_alone(key)?, old, new })
+        };
+        let keys = keys.map(BTreeSet::from_iter).unwrap_or_else(|| {
+            let both = [earlier, self].map(|it| it.values.keys().chain(it.errors.keys()));
+            both.into_iter().flatten().collect()
+        });
+        keys.into_iter().filter_map(delta).collect()
+    }
+}
+
+impl<K, V> Clone for Snapshot<K, V> {
     fn clone(&self) -> Self {
-        Self { revision: self.revision, entries: Arc::clone(&self.entries) }
+        Self { values: self.values.clone(), errors: self.errors.clone(), ..*self }
     }
 }
 
-impl<T> fmt::Debug for Snapshot<T> {
+impl<K, V> fmt::Debug for Snapshot<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Snapshot")
             .field("revision", &self.revision)

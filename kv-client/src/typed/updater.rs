@@ -10,23 +10,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_types::Revision;
+use bytes::Bytes;
+use kv_types::{Change, Revision};
 use parking_lot::Mutex;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, broadcast, watch};
+use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::encoding::Decoded;
-use super::snapshot::Snapshot;
-use super::{Codec, Typed};
+use super::{Key, Keyspace, Snapshot};
 use crate::net::backoff;
+use crate::net::incompatible::recreated;
 use crate::{
     client::Client,
     error::{Effect, Error, ErrorKind, Result},
     kv::{
+        consistency::Consistency,
         feed::{Feed, Update},
         keys::prefix,
+        operation::restart_if_compacted,
     },
 };
 use kv_runtime::jittered;
@@ -34,20 +35,33 @@ use kv_runtime::jittered;
 /// The pause between confirmations of the revision, and the longest pause after an error.
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// The number of revisions that a reader of updates may lag, before they are merged into one.
+const STEPS_MAX: usize = 256;
+
+/// A change of the contents.
+pub(super) struct Step<K, V> {
+    pub(super) snapshot: Snapshot<K, V>,
+    /// The keys that have changed; `None` after a reload.
+    pub(super) keys: Option<Arc<[Bytes]>>,
+}
+
+impl<K, V> Clone for Step<K, V> {
+    fn clone(&self) -> Self {
+        Self { snapshot: self.snapshot.clone(), keys: self.keys.clone() }
+    }
+}
+
 /// The cached values.
-pub(super) struct Contents<T> {
-    pub(super) snapshot: Snapshot<T>,
-    /// Increases when the values change, but not when only the revision does.
-    pub(super) generation: u64,
-    /// The [`Directory::cluster_number`](crate::net::endpoints::Directory::cluster_number) that the revision belongs to.
-    cluster: u64,
+pub(super) struct Contents<K, V> {
+    pub(super) snapshot: Snapshot<K, V>,
     /// The failure of the latest poll or reload. It is kept here so that an update clears it in the same step.
     error: Option<Error>,
 }
 
 /// The readers' side of a cache.
-pub(super) struct Mirror<T> {
-    pub(super) contents: watch::Receiver<Contents<T>>,
+pub(super) struct Mirror<K, V> {
+    pub(super) contents: watch::Receiver<Contents<K, V>>,
+    steps: broadcast::WeakSender<Step<K, V>>,
     shared: Arc<Shared>,
 }
 
@@ -65,13 +79,22 @@ struct Health {
     sync_error: Option<Error>,
 }
 
-impl<T> Clone for Mirror<T> {
+impl<K, V> Clone for Mirror<K, V> {
     fn clone(&self) -> Self {
-        Self { contents: self.contents.clone(), shared: Arc::clone(&self.shared) }
+        Self {
+            contents: self.contents.clone(),
+            steps: self.steps.clone(),
+            shared: Arc::clone(&self.shared),
+        }
     }
 }
 
-impl<T> Mirror<T> {
+impl<K, V> Mirror<K, V> {
+    /// Returns the later steps, unless the task has ended.
+    pub(super) fn subscribe(&self) -> Option<broadcast::Receiver<Step<K, V>>> {
+        self.steps.upgrade().map(|steps| steps.subscribe())
+    }
+
     pub(super) fn staleness(&self) -> Duration {
         self.shared.health.lock().current_at.elapsed()
     }
@@ -85,7 +108,7 @@ impl<T> Mirror<T> {
     }
 
     /// Catches up with the store, and records that.
-    pub(super) async fn sync(&self) -> Result<Snapshot<T>> {
+    pub(super) async fn sync(&self) -> Result<Snapshot<K, V>> {
         let started = Instant::now();
         let snapshot = self.wait_for_revision(self.shared.client.revision().await?).await?;
         let mut health = self.shared.health.lock();
@@ -94,7 +117,7 @@ impl<T> Mirror<T> {
         Ok(snapshot)
     }
 
-    pub(super) async fn wait_for_revision(&self, revision: Revision) -> Result<Snapshot<T>> {
+    pub(super) async fn wait_for_revision(&self, revision: Revision) -> Result<Snapshot<K, V>> {
         let limit = self.shared.client.default_timeout();
         timeout(limit, self.catch_up(revision)).await.unwrap_or_else(|_elapsed| {
             let contents = self.contents.borrow();
@@ -110,10 +133,10 @@ impl<T> Mirror<T> {
         })
     }
 
-    async fn catch_up(&self, revision: Revision) -> Result<Snapshot<T>> {
-        let has_reached = |contents: &Contents<T>| {
+    async fn catch_up(&self, revision: Revision) -> Result<Snapshot<K, V>> {
+        let has_reached = |contents: &Contents<K, V>| {
             contents.snapshot.revision >= revision
-                && contents.cluster == self.shared.client.directory().cluster_number()
+                && contents.snapshot.cluster == self.shared.client.directory().cluster_number()
         };
         let (mut contents, mut backoff) = (self.contents.clone(), backoff::for_connections());
         // One poll is not always enough: the node may lag, or the revision may not exist yet.
@@ -145,35 +168,48 @@ pub(super) fn stopped() -> Error {
         "the cache is no longer updated: its task has panicked, or its runtime was shut down",
         "create a new cache",
     )
+    .retryable(false)
 }
 
 /// The task's side of a cache.
-pub(super) struct Updater<T, C> {
-    keyspace: Typed<T, C>,
-    contents: watch::Sender<Contents<T>>,
-    mirror: Mirror<T>,
+pub(super) struct Updater<K, V> {
+    keyspace: Keyspace<K, V>,
+    /// The state that the feed has reached. The readers have the same, unless the cluster was recreated empty.
+    snapshot: Snapshot<K, V>,
+    contents: watch::Sender<Contents<K, V>>,
+    steps: broadcast::Sender<Step<K, V>>,
+    mirror: Mirror<K, V>,
     feed: Feed,
 }
 
-impl<T: Serialize + DeserializeOwned, C: Codec> Updater<T, C> {
+impl<K: Key, V: 'static> Updater<K, V> {
     /// Loads the keyspace.
-    pub(super) async fn start(keyspace: Typed<T, C>) -> Result<(Self, Mirror<T>)> {
+    pub(super) async fn start(keyspace: Keyspace<K, V>) -> Result<(Self, Mirror<K, V>)> {
         let health = Health { current_at: Instant::now(), sync_error: None };
         let client = keyspace.client.clone();
         let mut feed = Feed::new(client.watch(prefix(&keyspace.prefix)).resync());
         // Unlike a reload, this has a deadline.
-        let snapshot = keyspace.snapshot().await?;
-        snapshot.errors().for_each(|(_key, error)| warn(error));
+        let snapshot = restart_if_compacted(|| Self::load(&keyspace, feed.cluster())).await?;
         feed.skip_to(snapshot.revision);
-        let (contents, receiver) = watch::channel(Contents {
-            snapshot,
-            generation: 0,
-            cluster: feed.cluster(),
-            error: None,
-        });
-        let shared = Shared { client, poll_now: Notify::new(), health: Mutex::new(health) };
-        let mirror = Mirror { contents: receiver, shared: Arc::new(shared) };
-        Ok((Self { keyspace, contents, mirror: mirror.clone(), feed }, mirror))
+        let contents = watch::Sender::new(Contents { snapshot: snapshot.clone(), error: None });
+        let steps = broadcast::Sender::new(STEPS_MAX);
+        let shared = Arc::new(Shared { client, poll_now: Notify::new(), health: health.into() });
+        let mirror = Mirror { contents: contents.subscribe(), steps: steps.downgrade(), shared };
+        Ok((Self { keyspace, snapshot, contents, steps, mirror: mirror.clone(), feed }, mirror))
+    }
+
+    async fn load(keyspace: &Keyspace<K, V>, cluster: u64) -> Result<Snapshot<K, V>> {
+        let range = keyspace.client.range(prefix(&keyspace.prefix));
+        let range = range.consistency(Consistency::Linearizable);
+        let (mut snapshot, mut page) = (Snapshot::empty(cluster, 0), range.clone().await?);
+        snapshot.revision = page.revision;
+        loop {
+            for item in &page.items {
+                snapshot.set(keyspace, &item.key, Some(item));
+            }
+            let Some(next) = page.next else { return Ok(snapshot) };
+            page = range.clone().from(next).await?;
+        }
     }
 
     /// Runs until the task is aborted.
@@ -186,7 +222,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Updater<T, C> {
         let shared = Arc::clone(&self.mirror.shared);
         loop {
             match self.feed.next_or_progress(|| shared.poll_now.notified()).await {
-                Ok(update) => self.apply(update),
+                Ok(update) => self.apply(update).await,
                 Err(error) => {
                     self.report(error);
                     sleep(jittered(INTERVAL)).await;
@@ -208,38 +244,50 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Updater<T, C> {
         });
     }
 
-    /// Applies an update as a whole. It decodes first, since readers wait while the contents are locked.
-    fn apply(&self, update: Update) {
-        let entry = |decoded: Decoded<T>| decoded.map(Arc::new).inspect_err(warn);
+    async fn apply(&mut self, update: Update) {
         match update {
             Update::State { revision, items } => {
-                let entries = self.keyspace.decode_items(&items).map(|(key, it)| (key, entry(it)));
-                let snapshot = Snapshot { revision, entries: Arc::new(entries.collect()) };
-                let generation = self.contents.borrow().generation + 1;
-                let cluster = self.feed.cluster();
-                self.contents.send_replace(Contents { snapshot, generation, cluster, error: None });
+                self.snapshot = Snapshot::empty(self.feed.cluster(), self.snapshot.generation);
+                for item in &items {
+                    self.snapshot.set(&self.keyspace, &item.key, Some(item));
+                }
+                self.step(revision, None);
             }
             Update::Changes { revision, changes } => {
-                let changes = self.keyspace.decode_changes(&changes);
-                let changes = Vec::from_iter(changes.map(|(key, now)| (key, now.map(entry))));
-                self.contents.send_modify(|contents| {
-                    contents.snapshot.revision = revision;
-                    contents.error = None;
-                    contents.generation += u64::from(!changes.is_empty());
-                    for (key, entry) in changes {
-                        let entries = Arc::make_mut(&mut contents.snapshot.entries);
-                        match entry {
-                            Some(entry) => entries.insert(key, entry),
-                            None => entries.remove(&key),
-                        };
-                    }
-                });
+                for changes in changes.chunk_by(|a, b| a.revision == b.revision) {
+                    let set =
+                        |it: &Change| self.snapshot.set(&self.keyspace, &it.key, it.now.as_ref());
+                    let keys = changes.iter().map(set).collect();
+                    self.step(changes[0].revision, Some(keys));
+                    // Lets a reader of updates on this thread keep up.
+                    consume_budget().await;
+                }
+                self.publish(revision);
             }
         }
     }
-}
 
-/// Logs a malformed value, which would otherwise go unnoticed until its key is read.
-fn warn(error: &Error) {
-    tracing::warn!(target: "kv_client::typed::updater", "{error}");
+    /// Publishes a change of the contents.
+    fn step(&mut self, revision: Revision, keys: Option<Arc<[Bytes]>>) {
+        let is_same_cluster = self.contents.borrow().snapshot.cluster == self.snapshot.cluster;
+        self.snapshot.generation += 1;
+        if self.publish(revision) {
+            let keys = keys.filter(|_| is_same_cluster);
+            drop(self.steps.send(Step { snapshot: self.snapshot.clone(), keys }));
+        }
+    }
+
+    /// Shows the readers the state at `revision`, unless it is empty only because the cluster was recreated.
+    fn publish(&mut self, revision: Revision) -> bool {
+        self.snapshot.revision = revision;
+        let shown = self.contents.borrow().snapshot.clone();
+        if shown.cluster != self.snapshot.cluster && self.snapshot.is_empty() && !shown.is_empty() {
+            self.report(
+                recreated().with_hint("restore the keys; the cache then follows the new cluster"),
+            );
+            return false;
+        }
+        self.contents.send_replace(Contents { snapshot: self.snapshot.clone(), error: None });
+        true
+    }
 }

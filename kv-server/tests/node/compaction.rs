@@ -328,8 +328,11 @@ fn lock_queue_and_typed_snapshot_are_listed_again_after_a_compaction() {
             kv.cluster().compact(kv.put("other", "").await?.revision).await
         };
         assert!(tokio::try_join!(lock.holder(), compact()).unwrap().0.is_some());
-        let typed = kv.typed::<u32>("door/");
-        assert_eq!(tokio::try_join!(typed.snapshot(), compact()).unwrap().0.iter().count(), 20);
+        let typed = kv.keyspace::<String, u32>("door/");
+        assert_eq!(
+            tokio::try_join!(typed.cache(), compact()).unwrap().0.snapshot().iter().count(),
+            20
+        );
     });
 }
 

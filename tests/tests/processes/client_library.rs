@@ -20,7 +20,7 @@ async fn connect(vars: &[(&str, &str)]) -> Client {
     builder.timeout(WAIT_LIMIT).connect().await.unwrap()
 }
 
-async fn next_values(cache: &mut Cache<u32>) -> Vec<u32> {
+async fn next_values(cache: &mut Cache<String, u32>) -> Vec<u32> {
     let snapshot = timeout(WAIT_LIMIT, cache.changed()).await.unwrap().unwrap();
     snapshot.iter().map(|it| it.value).collect()
 }
@@ -61,7 +61,7 @@ async fn scoped_cache_survives_a_new_leader_compaction_and_lost_permissions() {
     let stamp = app.stamps(&changes).await.unwrap().remove(0);
     assert_eq!(stamp.user.as_deref(), Some("ci"));
     assert!(app.get("n/a").at_time(stamp.time.unwrap()).await.unwrap().is_some());
-    let mut cache = app.typed::<u32>("n/").cache().await.unwrap();
+    let mut cache = app.keyspace::<String, u32>("n/").cache().await.unwrap();
 
     let leader = root.cluster().status().await.unwrap().leader.unwrap();
     cluster.kill(node(leader));

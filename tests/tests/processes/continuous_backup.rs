@@ -621,7 +621,7 @@ async fn delete_that_is_too_large_for_a_watch_leaves_no_gap() {
     }
     let before = kv.put("kept", "1").await.unwrap().revision;
     shell(&cluster, ONCE, 0);
-    let cache = kv.typed::<u8>("big/").cache().await.unwrap();
+    let cache = kv.keyspace::<String, u8>("big/").cache().await.unwrap();
     kv.delete(prefix("big/")).await.unwrap();
     assert_eq!(cache.sync().await.unwrap().len(), 0, "a cache reloads");
     let mut watch = kv.watch(all()).from_revision(before + 1).await.unwrap();

@@ -6,11 +6,9 @@ use bytes::Bytes;
 use etcd_wire::messages::{RangeRequest, RangeResponse};
 use kv_client::{
     Client, Consistency, ErrorKind, Result,
-    typed::{Cache, Codec},
+    typed::{Cache, Codec, CodecError},
 };
 use kv_types::{KeyRange, KeyValue, Revision};
-use serde::{Serialize, de::DeserializeOwned};
-use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{
@@ -23,17 +21,16 @@ use super::{
 const PAUSE: Duration = Duration::from_millis(600);
 const MAX_AGE: Duration = Duration::from_millis(500);
 
-/// Decodes any value as a string.
-#[derive(Clone)]
-struct Text;
+/// Decodes any value as it is.
+pub(super) struct Raw;
 
-impl Codec for Text {
-    fn encode<T: Serialize>(&self, _: &T) -> Result<Vec<u8>, String> {
-        unreachable!("a cache only reads")
+impl Codec<Bytes> for Raw {
+    fn encode(&self, value: &Bytes) -> Result<Vec<u8>, CodecError> {
+        Ok(value.to_vec())
     }
 
-    fn decode<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, String> {
-        T::deserialize(Value::from(String::from_utf8_lossy(bytes))).map_err(|it| it.to_string())
+    fn decode(&self, bytes: &[u8]) -> Result<Bytes, CodecError> {
+        Ok(Bytes::copy_from_slice(bytes))
     }
 }
 
@@ -42,7 +39,7 @@ struct Lister<'a> {
     kv: Client,
     /// The highest revision of a page that `kv` has returned.
     session: Revision,
-    cache: Option<Cache<String>>,
+    cache: Option<Cache<Bytes, Bytes>>,
     listings: Vec<Listing>,
 }
 
@@ -140,7 +137,7 @@ impl Lister<'_> {
         let prefix = all_keys().start;
         let cache = match &self.cache {
             Some(cache) => cache,
-            None => match self.kv.typed_with(&prefix, Text).cache().await {
+            None => match self.kv.keyspace_with(&prefix, Raw).cache().await {
                 // Filling it takes several pages, and it gives up if a compaction overtakes every attempt.
                 Err(error)
                     if error.oldest_revision().is_some_and(|it| self.is_compacted(it - 1)) =>
@@ -154,9 +151,9 @@ impl Lister<'_> {
             true => (self.world.acknowledged(Duration::ZERO), cache.sync().await?),
             false => (Revision::ZERO, cache.snapshot()),
         };
-        let items = snapshot.iter().map(|it| {
-            ([&prefix[..], &it.key].concat().into(), it.value.clone().into(), it.revision)
-        });
+        let items = snapshot
+            .iter()
+            .map(|it| ([&prefix[..], &it.key].concat().into(), it.value.clone(), it.revision));
         let (revision, items) = (snapshot.revision(), items.collect());
         let listing = Listing { range: all_keys(), revision, items, has_more: false, count: None };
         self.record("cached snapshots", oldest, listing);

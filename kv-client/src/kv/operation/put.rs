@@ -150,10 +150,13 @@ impl Put {
     /// # Ok(()) });
     /// ```
     pub fn replacing(self, found: &KeyValue) -> ConditionalPut {
-        let keeps_lease = found.lease != LeaseId::NONE
-            && matches!(self.lifetime, Lifetime::Never | Lifetime::Kept);
-        let put = if keeps_lease { self.lease_id(found.lease) } else { self };
-        put.if_revision(found.mod_revision)
+        self.inheriting(found.lease).if_revision(found.mod_revision)
+    }
+
+    /// Attaches the key to the lease that it was read with, unless this put sets one.
+    pub(crate) fn inheriting(self, lease: LeaseId) -> Self {
+        let is_unset = matches!(self.lifetime, Lifetime::Never | Lifetime::Kept);
+        if is_unset && lease != LeaseId::NONE { self.lease_id(lease) } else { self }
     }
 
     /// Keeps the key attached to its lease, if any; a put detaches it otherwise. Of [`ttl`](Self::ttl),
