@@ -190,11 +190,46 @@
 //! # Ok(()) });
 //! ```
 //!
+//! # Sessions
+//!
+//! A [`Session`] holds a program's registrations and locks on one lease, and restores them after an outage. Call
+//! [`Client::close`] before the program exits, so that its successor need not wait for the lease to expire.
+//!
+//! ```
+//! # kv_server::testing::run(async |kv| {
+//! let session = kv.session(std::time::Duration::from_secs(10)).await?;
+//! session.register("services/web-7", "10.0.0.7:80").await?;
+//! let leader = session.lock("leader").value("web-7").acquire().await?;
+//! kv.put("report", "done").fenced_by(&leader).await?;
+//! kv.close().await?;
+//! # Ok(()) });
+//! ```
+//!
+//! # Live configuration
+//!
+//! With the feature `typed`, [`Client::config`](Client#method.config) reads the keys that `kvctl apply` has written into a type of
+//! your own. It follows their changes, and keeps the last good value.
+//!
+//! ```
+//! # #[cfg(feature = "typed")]
+//! # kv_server::testing::run(async |kv| {
+//! #[derive(serde::Deserialize)]
+//! struct Database {
+//!     host: String,
+//!     port: u16,
+//! }
+//!
+//! kv.put_many([("db/host", "db1"), ("db/port", "5432")]).await?;
+//! let db = kv.config::<Database>("db/").await?;
+//! assert_eq!(db.get().port, 5432);
+//! # Ok(()) });
+//! ```
+//!
 //! # Typed values
 //!
 //! With the feature `typed`, a [keyspace](Client#method.keyspace) stores keys and values of your own types under a prefix, as JSON or
 //! with your own codec. Typed values combine with leases, locks and [transactions](Attempt#method.typed), and can be kept in a
-//! local cache, which a watch keeps current.
+//! local cache, which a watch keeps current. The crate's README shows how to change a type during a rolling deployment.
 //!
 //! ```
 //! # #[cfg(feature = "typed")]
@@ -314,7 +349,7 @@
 mod readme {}
 
 // Start reading at `client`. A call becomes a future in `kv/operation`, and `net` takes it from there: `retry` makes the attempts,
-// `endpoints` routes each, and `connection` sends them in batches. `session` makes writes exactly-once. `coordination`, `admin`,
+// `endpoints` routes each, and `connection` sends them in batches. `net/session` makes writes exactly-once. `coordination`, `admin`,
 // `typed` and `tools` build on those.
 pub mod admin;
 mod blocking;

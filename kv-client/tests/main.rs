@@ -6,6 +6,8 @@ mod async_code;
 #[cfg(feature = "typed")]
 mod cache;
 mod client;
+#[cfg(feature = "typed")]
+mod config;
 mod coordination;
 mod environment;
 #[cfg(feature = "typed")]
@@ -20,6 +22,7 @@ mod optimistic;
 mod queue;
 mod releases;
 mod scope;
+mod session;
 mod spans;
 mod spawn;
 mod ttl;

@@ -131,6 +131,8 @@ spawnable! { |kv, key, keys|
 
 #[cfg(feature = "typed")]
 spawnable! { |kv, key, keys|
+    kv.config::<String>(key).validate(|_| Ok::<_, String>(())).await?.changed();
+    kv.config::<String>(key).await?.rejected();
     kv.keyspace::<String, String>(key).get(key);
     kv.keyspace::<String, _>(key).put(key, &keys[0]);
     kv.keyspace::<String, _>(key).create(key, &keys[0]);

@@ -4,7 +4,7 @@ mod election;
 mod register;
 mod watch;
 
-use std::{env, error::Error, pin::pin, time::Duration};
+use std::{env, error::Error, time::Duration};
 
 use kv_client::{Client, ErrorKind};
 use tokio::signal::unix::{SignalKind, signal};
@@ -24,27 +24,31 @@ async fn main() -> Result<(), Box<dyn Error>> {
     };
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let mut stop = pin!(async {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-    });
+    let result = tokio::select! {
+        error = run(&kv, task, argument) => Err(error),
+        _ = interrupt.recv() => Ok(()),
+        _ = terminate.recv() => Ok(()),
+    };
+    // Leaves the election, and removes the registration.
+    if let Err(error) = kv.close().await {
+        eprintln!("the lease will expire: {error}");
+    }
+    result
+}
+
+/// Runs a task, and restarts it whenever it fails.
+async fn run(kv: &Client, task: &str, argument: &str) -> Box<dyn Error> {
     loop {
-        // Each task returns `Ok` once `stop` has completed, and only then.
-        let result = match task.as_str() {
-            "election" => election::campaign(&kv, argument, &mut stop).await,
-            "watch" => watch::follow(&kv, argument, &mut stop).await,
-            "register" => register::register(&kv, argument, &mut stop).await,
-            _ => return Err(USAGE.into()),
+        let Err(error) = match task {
+            "election" => election::campaign(kv, argument).await,
+            "watch" => watch::follow(kv, argument).await,
+            "register" => register::register(kv, argument).await,
+            _ => return USAGE.into(),
         };
-        match result {
-            Ok(()) => return Ok(()),
-            Err(error) if error.kind() == ErrorKind::AnotherCluster => return Err(error.into()),
-            Err(error) => eprintln!("retrying: {error}"),
+        if error.kind() == ErrorKind::AnotherCluster {
+            return error.into();
         }
-        if tokio::time::timeout(Duration::from_secs(1), &mut stop).await.is_ok() {
-            return Ok(());
-        }
+        eprintln!("retrying: {error}");
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }

@@ -235,8 +235,8 @@ impl Watch {
 
     /// Declares that the store has reached `revision`, so that polls up to there need not wait for changes.
     /// For [tools](crate::tools).
-    #[cfg(feature = "tools")]
-    pub const fn settled(mut self, revision: Revision) -> Self {
+    #[cfg_attr(feature = "tools", visibility::make(pub))]
+    pub(crate) const fn settled(mut self, revision: Revision) -> Self {
         self.settled = revision;
         self
     }

@@ -37,7 +37,8 @@ use crate::error::{Error, Result};
 ///   [`sync`](Self::sync) and [`wait_for_revision`](Self::wait_for_revision) wait for the cache to catch up.
 /// * **It recovers by itself.** It follows leader changes, reloads if changes that it missed were compacted or are too large
 ///   for a watch, and retries after any [`error`](Self::error).
-/// * **A value that cannot be decoded affects only its key.** Reading that key fails, and a warning is logged.
+/// * **A value that cannot be decoded affects only its key.** Reading that key fails, and a warning is logged. To keep the
+///   last good value instead, use a [`Config`](super::Config).
 /// * **A cluster that was recreated does not empty it.** It keeps its contents, and reports an error until the new cluster has
 ///   keys under the prefix.
 ///

@@ -1,5 +1,6 @@
 //! Keys and values of your own types.
 //!
+//! * A [`Config`] is the keys under a prefix, as `kvctl apply` writes them, as one value that is kept current.
 //! * A [`Keyspace`] is a map under a prefix. Its [keys](Key) sort as their values do, and a [`Codec`] encodes its values.
 //! * A [`Cache`] keeps a keyspace in memory, and a [`TypedAttempt`] reads and writes one in a transaction.
 //!
@@ -8,6 +9,7 @@
 mod attempt;
 mod cache;
 mod codec;
+mod config;
 mod encoding;
 mod finite;
 mod json;
@@ -23,6 +25,7 @@ mod watch;
 pub use self::attempt::TypedAttempt;
 pub use self::cache::{Cache, Update};
 pub use self::codec::{Codec, CodecError, Json, Text};
+pub use self::config::{Config, LoadConfig};
 pub use self::key::{AsKey, Key, KeyPrefix};
 pub use self::keyspace::{Keyspace, Versioned};
 pub use self::list::List;

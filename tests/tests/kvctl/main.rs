@@ -9,6 +9,7 @@
 //! After an intended change, run `BLESS=overwrite cargo test -p tests --test kvctl` and review the diff.
 
 mod addresses;
+mod applied_settings;
 mod apply_conflicts;
 #[path = "../../../kv-client/tests/fake/mod.rs"]
 mod fake;

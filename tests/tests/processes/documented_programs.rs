@@ -1,4 +1,4 @@
-//! The Rust programs that the last release shows its users must compile with today's crates.
+//! The Rust programs that the last release shows its users must compile with today's crates, after the changelog's steps.
 
 use std::{fmt::Write as _, fs, path::Path, process::Command};
 
@@ -9,6 +9,20 @@ const EXAMPLES: [&str; 5] = ["crates/raft-log", "kv-client", "kv-server", "lsm-s
 /// The programs with several files.
 const PROJECTS: [&str; 2] = ["docs/examples/rust", "lsm-store/examples/soak"];
 const READMES: [&str; 4] = [".", "kv-client", "kv-server", "lsm-store"];
+
+/// The changelog's upgrade steps, for the calls that these programs make.
+const STEPS: [(&str, &str); 7] = [
+    (".typed::<", ".keyspace::<String, "),
+    ("Snapshot<Value>", "Snapshot<String, Value>"),
+    ("String::from_utf8_lossy(&it.key)", "it.key.clone()"),
+    (".await?.is_none() {", ".await?.is_applied() == false {"),
+    (".watch_holder()", ".watch_holder().await?"),
+    (".await?.succeeded", ".await?.is_applied()"),
+    (
+        "if !taken.succeeded {\n                continue;\n            }",
+        "let kv_client::Conditional::Applied(taken) = taken else { continue };",
+    ),
+];
 
 /// The dependencies as that release declares them. `{ROOT}` stands for this checkout.
 const MANIFEST: &str = r#"
@@ -70,6 +84,15 @@ fn programs_of_the_last_release_compile() {
         }
     }
     assert!(programs.len() >= 25, "too few were found: {programs:#?}");
+
+    let shop = fs::read_dir(source.join(PROJECTS[0])).unwrap().map(|it| it.unwrap().path());
+    for path in shop.chain(programs.clone()) {
+        let code = fs::read_to_string(&path).unwrap();
+        if code.contains("kv_client") {
+            fs::write(path, STEPS.iter().fold(code, |code, (old, new)| code.replace(old, new)))
+                .unwrap();
+        }
+    }
 
     let mut manifest = MANIFEST.replace("{ROOT}", root.to_str().unwrap());
     for (number, path) in programs.iter().enumerate() {

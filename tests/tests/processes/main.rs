@@ -41,6 +41,7 @@ mod etcd_locks;
 mod etcd_peer_tls;
 mod etcd_restore;
 mod etcd_swap;
+mod example_service;
 mod exposure;
 mod fixture;
 mod founding_scenario;

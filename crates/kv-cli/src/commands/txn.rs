@@ -4,7 +4,7 @@ use std::io::{self, Read as _};
 use std::path::PathBuf;
 
 use kv_client::{
-    Client, Conditional, Revision, all,
+    Client, Conditional, all,
     tools::as_sent,
     transaction::{
         Operation, OperationResult, Outcome, Subject, count, delete, delete_range, each_of, either,

@@ -40,7 +40,7 @@ pub(super) async fn run(world: &World<'_>) {
 }
 
 /// Polls a call until it has been woken a few times, and returns it if it has not finished.
-async fn interrupt(
+pub(super) async fn interrupt(
     mut call: LocalBoxFuture<'_, Result<()>>,
 ) -> Option<LocalBoxFuture<'_, Result<()>>> {
     let mut polls_left = random().between(1, 6);

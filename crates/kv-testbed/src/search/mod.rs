@@ -13,6 +13,8 @@
 //! | a forbidden request is denied, and only a faulty one is rejected | `permissions`, `rejections` |
 //! | a tenant that floods, scans, leaks connections or stops reading disturbs no other | `tenant` |
 //! | a call that is dropped or not polled holds up no other, and an awaited watch has started | `careless` |
+//! | a session keeps its registration, and its lock is neither shared nor left blocked, wherever its calls are dropped | `service` |
+//! | the changes of a typed watch and of a cache add up to the keys at their revision | `followers` |
 //! | a switch happens completely or not at all, and like a preferred leader fails no request | `sites` |
 //! | members come and go, an upgrade finishes only with all nodes, and an image catches up | `changes` |
 //! | after a takeover, every acknowledged write is present or listed as lost, and all nodes end up in one cluster | `takeover` |
@@ -27,6 +29,7 @@ mod changes;
 mod counter;
 mod etcd;
 mod faults;
+mod followers;
 mod holders;
 mod leases;
 mod ledger;
@@ -35,6 +38,7 @@ mod locks;
 mod permissions;
 mod plan;
 mod rejections;
+mod service;
 mod sites;
 mod takeover;
 mod tenant;
@@ -136,14 +140,19 @@ async fn run_round(world: &World<'_>, round: u32, callers: &mut [traffic::Caller
     writers.extend(plan.has_lock.then(|| locks::contend(world).boxed_local()));
     writers.extend(plan.has_tenant.then(|| tenant::misbehave(world).boxed_local()));
     writers.extend(plan.is_careless.then(|| careless::run(world).boxed_local()));
+    writers.extend(plan.has_service.then(|| service::run(world).boxed_local()));
     let writing = async {
         run_all(writers).await;
         world.phase.send_replace(Phase::Written(traffic::write_all_keys(world).await));
     };
     let watching = run_all((0..plan.watchers).map(|_| watches::watch(world)));
-    let (observed, listings, ()) =
-        tokio::join!(watching, scheduled(listings::list(world)), writing);
-    listings.iter().for_each(|listing| world.ledger().check_listing(listing));
+    let following = run_all(plan.has_service.then(|| followers::follow(world)));
+    let (observed, listings, followed, ()) =
+        tokio::join!(watching, scheduled(listings::list(world)), following, writing);
+    listings
+        .iter()
+        .chain(followed.iter().flatten())
+        .for_each(|listing| world.ledger().check_listing(listing));
     observed.iter().flatten().for_each(|watch| world.ledger().check(watch));
     world.check_elections(elections);
 }

@@ -64,6 +64,8 @@ pub struct Plan {
     pub(super) has_tenant: bool,
     /// Whether a program drops and parks its futures.
     pub(super) is_careless: bool,
+    /// Whether services use sessions, typed watches and caches.
+    pub(super) has_service: bool,
     /// The number of clients that keep the links full.
     pub(super) bulk_writers: u32,
     /// The longest pause between two compactions.
@@ -132,6 +134,7 @@ impl Plan {
             has_counter: random.chance(300),
             has_tenant: has_users && random.chance(500),
             is_careless: random.chance(300),
+            has_service: seed % 3 == 2,
             bulk_writers: if is_saturated { *random.pick(&[2, 12]) } else { 0 },
             compaction_time: ms(*random.pick(&[300, 2_000, 60_000])),
             settings: Settings {
