@@ -10,7 +10,7 @@ use lsm_table::vfs::{RealVfs, Vfs};
 use super::{Db, TREES};
 use crate::manifest::catalog::random_id;
 use crate::manifest::current::{Listing, manifest_path};
-use crate::manifest::file::{FIRST_RECORD, Header};
+use crate::manifest::file::{self, FIRST_RECORD, Header};
 use crate::options::{Executor, Keep, Mode, Options, PartitionOptions};
 use crate::store::Store;
 
@@ -42,25 +42,29 @@ impl Db {
     /// As [`open`](Self::open).
     pub fn open_with(dir: impl AsRef<Path>, configure: impl FnOnce(&mut Options)) -> Result<Self> {
         let (vfs, dir) = (RealVfs::new(), dir.as_ref());
-        let store_id = recorded_id(&vfs, dir)?.unwrap_or_else(random_id);
+        let (store_id, trees_at) = recorded(&vfs, dir)?.unwrap_or_else(|| (random_id(), None));
         let partition =
             |name: &str| PartitionOptions { name: name.to_owned(), keep: Keep::NewestOnly };
         let mut options =
             Options { mode: Mode::Wal, ..Options::new(store_id, vec![partition("default")]) };
         configure(&mut options);
-        // It comes last, so that it can be added to a store that lacks it.
-        options.partitions.push(partition(TREES));
+        // Partitions can be added only at the end, whether it is this one or one of `configure`.
+        let at = trees_at.unwrap_or(usize::MAX).min(options.partitions.len());
+        options.partitions.insert(at, partition(TREES));
         let store = Store::open(Arc::new(vfs), dir, options, Executor::Threads)?;
         Ok(Self::new(store, PartitionId::DEFAULT))
     }
 }
 
-/// Returns the id in the current manifest, or `None` if there is no store yet.
-fn recorded_id(vfs: &dyn Vfs, dir: &Path) -> Result<Option<u128>> {
+/// Returns the id in the current manifest and the position of the named trees, or `None` if there is no store yet.
+fn recorded(vfs: &dyn Vfs, dir: &Path) -> Result<Option<(u128, Option<usize>)>> {
     if !vfs.exists(dir).context("look for", dir)? {
         return Ok(None);
     }
     let Some((_iteration, number)) = Listing::read(vfs, dir)?.current() else { return Ok(None) };
     let path = manifest_path(dir, number);
-    Ok(Some(Header::read(&first_bytes(vfs, &path, FIRST_RECORD)?, &path)?.store_id))
+    let id = Header::read(&first_bytes(vfs, &path, FIRST_RECORD)?, &path)?.store_id;
+    // The store reports a damaged manifest once it has the lock.
+    let partitions = file::read(vfs, &path, id, number).map(|it| it.partitions).unwrap_or_default();
+    Ok(Some((id, partitions.iter().position(|it| it.name == TREES))))
 }

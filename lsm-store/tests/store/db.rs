@@ -210,7 +210,8 @@ fn database_of_0_7_0_gets_named_trees() {
     Db::new(store.unwrap(), PartitionId::DEFAULT).put("apple", "red").unwrap();
 
     Db::open(&dir).unwrap().tree(&"n".repeat(255)).unwrap().put("apple", "green").unwrap();
-    let db = Db::open(&dir).unwrap();
+    let own = PartitionOptions { name: "own".to_owned(), keep: Keep::All };
+    let db = Db::open_with(&dir, |options| options.partitions.push(own)).unwrap();
     assert_eq!(db.get("apple").unwrap(), Some("red".into()));
     assert_eq!(db.tree(&"n".repeat(255)).unwrap().get("apple").unwrap(), Some("green".into()));
     assert_matches!(db.tree(&"n".repeat(256)), Err(Error::TooLarge { .. }));
