@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures::FutureExt as _;
+use futures::{FutureExt as _, future::try_join_all};
 use kv_client::typed::LoadConfig;
 use kv_client::{Client, ErrorKind, prefix};
 use kv_testbed::{run, run_on, until};
@@ -74,7 +74,8 @@ fn program_that_starts_on_a_bad_revision_gets_the_last_good_one_from_the_history
         kv.cluster().compact(apply(&kv, "1", "5").await?).await?;
         apply(&kv, "2", "5").await?;
         kv.delete("app/pool/max").await?;
-        kv.put("other", "").await?;
+        // More than are searched at first.
+        try_join_all((0..1_100).map(|_| kv.put("other", "").into_future())).await?;
         let last = kv.put("app/pool/min", "x").await?.revision;
         let mut pool = load(&kv).await?;
         assert_eq!(*pool.get(), Pool { min: 2, max: 5 });

@@ -104,27 +104,61 @@ fn nested_fields_are_kept_exactly_until_their_owner_is_removed() {
         r#"{"a":{"logins":1,"id":123456789012345678901234567890.10},"b":{"logins":2,"x":[{}]}}"#;
     let edited = rewritten(stored, |all: &mut BTreeMap<String, Account>| {
         all.remove("b");
-        all.extend([("a".into(), Account { logins: 3 }), ("c".into(), Account::default())]);
+        all.insert("a".into(), Account { logins: 3 });
     });
-    assert_eq!(
-        edited,
-        r#"{"a":{"logins":3,"id":123456789012345678901234567890.10},"c":{"logins":0}}"#
-    );
+    assert_eq!(edited, r#"{"a":{"logins":3,"id":123456789012345678901234567890.10}}"#);
     assert_eq!(rewritten(r#"{"logins":1,"x":1}"#, |it: &mut Option<Account>| *it = None), "null");
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Item {
+    id: u8,
+    n: u8,
+}
+
+/// Abbreviates each item as its two numbers.
+fn brief(json: &str) -> String {
+    json.replace(r#""id":"#, "").replace(r#","n":"#, ".").replace('"', "")
+}
+
+#[test]
+fn object_that_moves_keeps_its_fields_or_the_write_is_refused() {
+    #[derive(Serialize, Deserialize)]
+    struct Board {
+        open: BTreeMap<String, Item>,
+        running: Option<Item>,
+        done: Vec<Item>,
+    }
+    let stored = r#"{"open":{"a":{"id":1,"n":0,"x":7}},"running":null,"done":[]}"#;
+    let edit = |edit: fn(&mut Board, Item)| {
+        brief(&rewritten(stored, |it: &mut Board| {
+            let item = it.open.remove("a").expect("it is stored");
+            edit(it, item);
+        }))
+    };
+    assert_eq!(edit(|it, item| it.done.push(item)), "{open:{},running:null,done:[{1.0,x:7}]}");
+    assert_eq!(edit(|it, item| it.running = Some(item)), "{open:{},running:{1.0,x:7},done:[]}");
+    assert_eq!(
+        edit(|it, item| _ = it.open.insert("b".into(), item)),
+        "{open:{b:{1.0,x:7}},running:null,done:[]}"
+    );
+    assert_eq!(edit(|_it, _item| {}), "{open:{},running:null,done:[]}");
+    assert_eq!(edit(|it, item| it.done.push(Item { n: 1, ..item })), "refused x");
 }
 
 #[test]
 fn items_of_a_list_keep_their_own_fields_or_the_write_is_refused() {
-    let edit = |edit: fn(&mut Vec<Account>)| {
-        rewritten(r#"[{"logins":1,"x":"a"},{"logins":2,"x":"b"}]"#, edit)
-            .replace(r#""logins":"#, "")
+    const NEW: Item = Item { id: 9, n: 9 };
+    let edit = |edit: fn(&mut Vec<Item>)| {
+        brief(&rewritten(r#"[{"id":1,"n":0,"x":"a"},{"id":2,"n":0,"x":"b"}]"#, edit))
     };
-    assert_eq!(edit(|it| it.reverse()), r#"[{2,"x":"b"},{1,"x":"a"}]"#);
-    assert_eq!(edit(|it| _ = it.remove(0)), r#"[{2,"x":"b"}]"#);
-    assert_eq!(edit(|it| it.insert(0, Account::default())), r#"[{0},{1,"x":"a"},{2,"x":"b"}]"#);
-    assert_eq!(edit(|it| it[1].logins = 5), r#"[{1,"x":"a"},{5,"x":"b"}]"#);
-    assert_eq!(edit(|it| *it = vec![Account { logins: 5 }]), "refused x");
-    assert_eq!(edit(|it| *it = vec![it[1].clone(), Account { logins: 5 }]), "refused x");
+    assert_eq!(edit(|it| it.reverse()), "[{2.0,x:b},{1.0,x:a}]");
+    assert_eq!(edit(|it| _ = it.remove(0)), "[{2.0,x:b}]");
+    assert_eq!(edit(|it| it.insert(0, NEW)), "[{9.9},{1.0,x:a},{2.0,x:b}]");
+    assert_eq!(edit(|it| it.iter_mut().for_each(|it| it.n = 5)), "[{1.5,x:a},{2.5,x:b}]");
+    assert_eq!(edit(|it| it[1] = NEW), "refused x");
+    assert_eq!(edit(|it| *it = vec![NEW]), "refused x");
+    assert_eq!(edit(|it| *it = vec![it[1].clone(), NEW]), "refused x");
     // Without unknown fields, any edit is fine.
     let replaced =
         rewritten(r#"[ {"logins":1}, {"logins":2,"x":null} ]"#, |it: &mut Vec<Account>| {

@@ -93,8 +93,11 @@ pub trait Codec<V>: Send + Sync + 'static {
 /// # Ok(()) });
 /// ```
 ///
-/// An item of a list keeps them if it only moves, or is changed while no item moves. Otherwise the codec cannot tell which item
-/// they belong to, and refuses the write.
+/// They stay with an object that is changed in its place, or is moved without a change. The codec sees only the old and the new
+/// value, so another object in the same place counts as a change, and so does another variant of an internally tagged enum.
+///
+/// It refuses the write if an object with such fields has gone, and one has appeared that it may have become: as when an item of
+/// a list is both changed and moved, or has nothing in common with the one that was in its place.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Json;
 

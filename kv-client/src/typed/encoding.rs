@@ -11,8 +11,8 @@ use crate::error::{Error, Result};
 
 const MALFORMED_HINT: &str = "correct the value, or the type; for plain text, as `kvctl apply` writes it, use \
      `Client::config` or the codec `Text`";
-const REWRITE_HINT: &str = "let the newer program write it; to drop what this one does not know, use \
-     `Keyspace::discarding_unknown`";
+const REWRITE_HINT: &str = "if a newer program needs that part, leave this write to it, or make it in smaller steps; if none \
+     does, use `Keyspace::discarding_unknown`";
 
 impl<K: Key, V: 'static> Keyspace<K, V> {
     /// Returns a key as it is stored, with the prefix, for an untyped call. [Example](Self::encode)

@@ -1,7 +1,9 @@
 //! Splits JSON one level at a time, and leaves the text of each part as it is. Parsing it into values would round numbers, and
 //! reorder fields.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use serde::Deserializer as _;
 use serde::de::{MapAccess, SeqAccess, Visitor};
@@ -23,6 +25,17 @@ pub(super) fn parts(json: &str) -> Option<Parts<'_>> {
     }
     let mut parser = serde_json::Deserializer::from_str(json);
     parser.deserialize_any(Split).and_then(|parts| parser.end().map(|()| parts)).ok()
+}
+
+pub(super) fn by_name<'a, 'json>(
+    fields: &'a [(String, &'json str)],
+) -> BTreeMap<&'a str, &'json str> {
+    fields.iter().map(|(name, value)| (name.as_str(), *value)).collect()
+}
+
+/// Returns a hash of an object's names, which stands for its type.
+pub(super) fn shape(fields: &BTreeMap<&str, &str>) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(Vec::from_iter(fields.keys()))
 }
 
 struct Split;

@@ -17,6 +17,7 @@ mod key;
 mod keyspace;
 mod list;
 mod options;
+mod orphans;
 mod snapshot;
 mod unknown;
 mod updater;

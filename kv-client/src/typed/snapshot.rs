@@ -50,7 +50,8 @@ pub struct Snapshot<K, V> {
 pub struct Delta<K, V> {
     /// The key.
     pub key: K,
-    /// Its earlier value; `None` if it had none, or one that could not be decoded.
+    /// Its value in the earlier snapshot; `None` if it had none, or one that could not be decoded. So each value appears here
+    /// once, and an index by value should drop it then, even if the new one is an error.
     pub old: Option<Arc<Versioned<K, V>>>,
     /// Its value now; `None` if it was deleted, and an error if it cannot be decoded.
     pub new: Result<Option<Arc<Versioned<K, V>>>>,

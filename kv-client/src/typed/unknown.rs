@@ -13,7 +13,8 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use serde_json::Value;
 
 use super::codec::CodecError;
-use super::json::{DEPTH_MAX, Parts, parts};
+use super::json::{DEPTH_MAX, Parts, by_name, parts, shape};
+use super::orphans::Orphans;
 
 /// The number of differences that are tried one by one. Each takes a pass over the whole value.
 const TRIALS_MAX: usize = 256;
@@ -40,10 +41,19 @@ pub(super) fn carry_over(
     reencode: Reencode<'_>,
 ) -> Result<String, CodecError> {
     let known = reencode(stored)?;
+    if known == stored {
+        return Ok(new);
+    }
+    let mut survey = Merge::default();
+    survey.value(stored, &known, &new, &Difference::default())?;
+    let orphans = Orphans::within(&survey.removed);
     let merge = |kept: Option<&BTreeSet<Difference>>| {
-        let mut merge = Merge { kept, ..Merge::default() };
+        let mut merge = Merge { kept, orphans: orphans.clone(), ..Merge::default() };
         let json = merge.value(stored, &known, &new, &Difference::default())?;
-        Ok::<_, CodecError>((json, merge.seen, merge.dropped))
+        match merge.orphans.in_doubt() {
+            Some(unknown) => Err(homeless(unknown)),
+            None => Ok((json, merge.seen, merge.dropped)),
+        }
     };
     let (merged, differences, _none) = merge(None)?;
     if differences.is_empty() {
@@ -89,6 +99,10 @@ struct Merge<'a, 'json> {
     seen: BTreeSet<Difference>,
     /// The stored values of the fields that were left out.
     dropped: Vec<&'json str>,
+    /// The stored and the known text of the values that the new text lacks.
+    removed: Vec<(&'json str, &'json str)>,
+    /// The objects among those, as an earlier pass has found them.
+    orphans: Orphans<'json>,
 }
 
 impl<'json> Merge<'_, 'json> {
@@ -101,11 +115,11 @@ impl<'json> Merge<'_, 'json> {
     fn value(
         &mut self,
         stored: &'json str,
-        known: &str,
+        known: &'json str,
         new: &str,
         place: &Difference,
     ) -> Result<String, CodecError> {
-        if stored == known {
+        if stored == known && (known == new || self.orphans.is_empty()) {
             return Ok(new.to_owned());
         }
         match (parts(stored), parts(known), parts(new)) {
@@ -120,20 +134,37 @@ impl<'json> Merge<'_, 'json> {
             _ if known == new && self.keeps(&Difference { is_value: true, ..place.clone() }) => {
                 Ok(stored.to_owned())
             }
-            _ => Ok(new.to_owned()),
+            _ if known == new => Ok(new.to_owned()),
+            _ => {
+                self.removed.push((stored, known));
+                self.added(new, place)
+            }
+        }
+    }
+
+    /// Merges a value that is new in its place. The objects in it may have come from another.
+    fn added(&mut self, new: &str, place: &Difference) -> Result<String, CodecError> {
+        match (!self.orphans.is_empty()).then(|| parts(new)).flatten() {
+            Some(Parts::Object(fields)) => {
+                match self.orphans.place(new, shape(&by_name(&fields))) {
+                    Some((stored, known)) => self.value(stored, known, new, place),
+                    None => self.object(&[], &[], &fields, place.is_in_list),
+                }
+            }
+            Some(Parts::Array(items)) => self.array(&[], &[], &items, place),
+            None => Ok(new.to_owned()),
         }
     }
 
     fn object(
         &mut self,
         stored: &[(String, &'json str)],
-        known: &[(String, &str)],
+        known: &[(String, &'json str)],
         new: &[(String, &str)],
         is_in_list: bool,
     ) -> Result<String, CodecError> {
         let (by_stored, by_known, by_new) = (by_name(stored), by_name(known), by_name(new));
-        let shape = BuildHasherDefault::<DefaultHasher>::default()
-            .hash_one(Vec::from_iter(by_known.keys()));
+        let shape = shape(&by_known);
         let place =
             |name: &str| Difference { is_value: false, field: name.to_owned(), shape, is_in_list };
         let field = |name: &str, value: &str| format!("{}:{value}", Value::from(name));
@@ -143,16 +174,15 @@ impl<'json> Merge<'_, 'json> {
                 Some((stored, known)) => {
                     field(name, &self.value(stored, known, new, &place(name))?)
                 }
-                None => field(name, new),
+                None => field(name, &self.added(new, &place(name))?),
             });
         }
         for (name, value) in stored {
-            if by_known.contains_key(&**name) || by_new.contains_key(&**name) {
-                continue;
-            }
-            match self.keeps(&place(name)) {
-                true => fields.push(field(name, value)),
-                false => self.dropped.push(value),
+            match by_known.get(&**name) {
+                _ if by_new.contains_key(&**name) => {}
+                Some(known) => self.removed.push((value, known)),
+                None if self.keeps(&place(name)) => fields.push(field(name, value)),
+                None => self.dropped.push(value),
             }
         }
         Ok(format!("{{{}}}", fields.join(",")))
@@ -161,33 +191,30 @@ impl<'json> Merge<'_, 'json> {
     fn array(
         &mut self,
         stored: &[&'json str],
-        known: &[&str],
+        known: &[&'json str],
         new: &[&str],
         place: &Difference,
     ) -> Result<String, CodecError> {
         let origins = origins(known, new)?;
-        if origins.contains(&None) {
-            // An item that has gone may have been changed into one that has appeared.
-            let remaining = BTreeSet::from_iter(origins.iter().flatten().copied());
-            let gone = (0..known.len()).filter(|at| !remaining.contains(at));
-            let mut ignored = gone.flat_map(|at| surplus_names(stored[at], known[at]));
-            if let Some(unknown) = ignored.next() {
-                return Err(homeless(&unknown));
+        let remaining = BTreeSet::from_iter(origins.iter().flatten().copied());
+        let has_added = origins.contains(&None);
+        for at in (0..known.len()).filter(|at| !remaining.contains(at)) {
+            // It may have been changed into an item that has appeared.
+            if has_added && let Some(unknown) = surplus_names(stored[at], known[at]).first() {
+                return Err(homeless(unknown));
             }
+            self.removed.push((stored[at], known[at]));
         }
         let items = new.iter().zip(origins).map(|(new, origin)| match origin {
             Some(at) => self.value(stored[at], known[at], new, place),
-            None => Ok((*new).to_owned()),
+            None => self.added(new, place),
         });
         Ok(format!("[{}]", items.collect::<Result<Vec<_>, _>>()?.join(",")))
     }
 }
 
-fn by_name<'a, 'json>(fields: &'a [(String, &'json str)]) -> BTreeMap<&'a str, &'json str> {
-    fields.iter().map(|(name, value)| (name.as_str(), *value)).collect()
-}
-
-/// Returns for each new item the index of the known one that it was: an equal one, or if no item has moved, that in its place.
+/// Returns for each new item the index of the known one that it was: an equal one, or if no item has moved, the one in its
+/// place, provided that they have something in common.
 fn origins(known: &[&str], new: &[&str]) -> serde_json::Result<Vec<Option<usize>>> {
     let parse = |items: &[&str]| -> serde_json::Result<Vec<Value>> {
         items.iter().map(|item| serde_json::from_str(item)).collect()
@@ -203,9 +230,20 @@ fn origins(known: &[&str], new: &[&str]) -> serde_json::Result<Vec<Option<usize>
     let origins = Vec::from_iter(new.iter().enumerate().map(origin));
     let is_in_place = |(at, origin): (usize, &Option<usize>)| origin.is_none_or(|it| it == at);
     Ok(match known.len() == new.len() && origins.iter().enumerate().all(is_in_place) {
-        true => (0..new.len()).map(Some).collect(),
+        true => (0..new.len()).map(|at| resembles(&known[at], &new[at]).then_some(at)).collect(),
         false => origins,
     })
+}
+
+fn resembles(a: &Value, b: &Value) -> bool {
+    match (a, b) {
+        _ if a == b => true,
+        (Value::Object(a), Value::Object(b)) => {
+            a.iter().any(|(name, a)| b.get(name).is_some_and(|b| resembles(a, b)))
+        }
+        (Value::Array(a), Value::Array(b)) => a.iter().zip(b).any(|(a, b)| resembles(a, b)),
+        _ => false,
+    }
 }
 
 /// Returns the names that occur more often in `stored` than in `known`.

@@ -88,7 +88,13 @@ pub enum Change<K, V> {
 }
 
 impl<K, V> Event<K, V> {
-    /// Returns the revision up to which all changes have been delivered. [Example](Watch)
+    /// Returns the revision up to which all changes have been delivered.
+    ///
+    /// ```no_run
+    /// # async fn example(names: kv_client::Keyspace<u64, String>, last: kv_client::typed::Event<u64, String>) -> kv_client::Result<()> {
+    /// let events = names.watch().from_revision(last.revision() + 1).await?;
+    /// # Ok(()) }
+    /// ```
     #[must_use]
     pub const fn revision(&self) -> Revision {
         let (Self::State { revision, .. } | Self::Changes { revision, .. }) = self;

@@ -146,7 +146,7 @@ async fn applied_settings_are_read_back_equal() {
         let files = [
             ("yaml", yaml(&serde_json::to_value(&settings).unwrap(), "")),
             ("toml", toml::to_string(&settings).unwrap()),
-            ("json", serde_json::to_string_pretty(&settings).unwrap()),
+            ("json-map", serde_json::to_string_pretty(&settings).unwrap()),
         ];
         for ((format, file), lists) in files.iter().flat_map(|it| [(it, "json"), (it, "keys")]) {
             let prefix = format!("{case}/{format}/{lists}/");

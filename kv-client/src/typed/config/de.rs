@@ -250,7 +250,7 @@ impl<'de> Deserializer<'de> for Reader<'de> {
     ) -> Result<V::Value, Problem> {
         self.expect(Shape::Struct(fields));
         // What one value of a struct has shown holds for all, which saves a pass for each.
-        let of = type_name::<V>();
+        let of = (type_name::<V>(), fields);
         self.visit_members(self.lessons.required(of), None, visitor).inspect_err(|problem| {
             if let Problem::Missing(field) = problem {
                 self.lessons.require(of, field);

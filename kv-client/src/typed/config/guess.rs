@@ -21,13 +21,16 @@ use super::tree::{Form, Guess, Node};
 /// The name of a visitor's type, which identifies the type that it builds.
 pub(super) type TypeName = &'static str;
 
+/// A struct, or a variant of an enum. The visitors of all variants have the same name.
+pub(super) type StructName = (TypeName, &'static [&'static str]);
+
 /// What the passes so far have shown about the type.
 #[derive(Default)]
 pub(super) struct Lessons {
     /// Whether this pass has shown more.
     pub(super) has_news: Cell<bool>,
     /// The required fields of each struct that have lacked a key.
-    required: RefCell<BTreeMap<TypeName, BTreeSet<&'static str>>>,
+    required: RefCell<BTreeMap<StructName, BTreeSet<&'static str>>>,
     /// The values of each map that has a name with a slash.
     shapes: RefCell<BTreeMap<TypeName, Shape>>,
 }
@@ -82,11 +85,11 @@ impl Lessons {
         }
     }
 
-    pub(super) fn required(&self, of: TypeName) -> Vec<&'static str> {
-        self.required.borrow().get(of).into_iter().flatten().copied().collect()
+    pub(super) fn required(&self, of: StructName) -> Vec<&'static str> {
+        self.required.borrow().get(&of).into_iter().flatten().copied().collect()
     }
 
-    pub(super) fn require(&self, of: TypeName, field: &'static str) {
+    pub(super) fn require(&self, of: StructName, field: &'static str) {
         if self.required.borrow_mut().entry(of).or_default().insert(field) {
             self.has_news.set(true);
         }

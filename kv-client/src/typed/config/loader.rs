@@ -4,6 +4,7 @@
 //! agree on it, unless one has missed revisions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,7 +17,7 @@ use tokio::time::timeout;
 
 use super::text::Problem;
 use super::{Config, LoadConfig, State, de};
-use crate::error::{Error, Result};
+use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::kv::keys::prefix;
 use crate::kv::watch::WatchEvent;
 use crate::typed::cache::AbortOnDrop;
@@ -24,6 +25,8 @@ use crate::typed::{Codec, CodecError, Snapshot, Update};
 
 /// The number of waiting revisions of which only the newest good one is published.
 const BATCH_MAX: usize = 256;
+/// The number of revisions that are searched first for a good value.
+const FIRST_WINDOW: u64 = 1024;
 /// The number of keys that the rejection by a validation names.
 const SUSPECTS_SHOWN: usize = 3;
 
@@ -79,13 +82,16 @@ impl<T: DeserializeOwned + Send + Sync + 'static> LoadConfig<T> {
             Err(rejection) => {
                 let earlier = self.search_history(values.clone(), revision);
                 let earlier = timeout(self.client.default_timeout(), earlier).await;
-                let earlier = earlier.ok().and_then(Result::ok).flatten();
-                let error = self.explain(
-                    rejection,
-                    revision,
-                    &values,
-                    earlier.as_ref().map(|it| &it.values),
-                );
+                let earlier = earlier.unwrap_or_else(|_elapsed| {
+                    Err(Error::new(ErrorKind::Timeout, Effect::None, "it took too long", ""))
+                });
+                let good = earlier.as_ref().ok().and_then(Option::as_ref).map(|it| &it.values);
+                let error = self.explain(rejection, revision, &values, good);
+                let earlier = earlier.map_err(|cause| {
+                    let message =
+                        format!("{error}; the search for an earlier one has failed: {cause}");
+                    Error::bad_input(message, error.hint()).retryable(cause.is_retryable())
+                })?;
                 (earlier.ok_or_else(|| error.clone())?, Some(error))
             }
         };
@@ -108,16 +114,35 @@ impl<T: DeserializeOwned + Send + Sync + 'static> LoadConfig<T> {
     }
 
     /// Undoes the revisions up to `last`, the newest first, until the keys pass.
-    async fn search_history(&self, mut values: Values, last: Revision) -> Result<Option<Good<T>>> {
-        let mut first = Revision::FIRST;
-        let revisions = loop {
+    async fn search_history(
+        &self,
+        mut values: Values,
+        mut last: Revision,
+    ) -> Result<Option<Good<T>>> {
+        // A mistake is usually recent, and the history of a busy store is long.
+        let (mut window, mut oldest) = (FIRST_WINDOW, Revision::FIRST);
+        while last > oldest {
+            let first = (last - window).max(oldest) + 1;
             match self.changes(first, last).await {
                 Err(error) => {
-                    first = error.oldest_revision().filter(|it| *it >= first).ok_or(error)? + 1
+                    oldest = error.oldest_revision().filter(|it| *it > oldest).ok_or(error)?
                 }
-                Ok(revisions) => break revisions,
+                Ok(revisions) => match self.undo(&mut values, revisions).await {
+                    ControlFlow::Break(found) => return Ok(found),
+                    ControlFlow::Continue(()) => {
+                        (last, window) = (first - 1, window.saturating_mul(8))
+                    }
+                },
             }
-        };
+        }
+        Ok(None)
+    }
+
+    async fn undo(
+        &self,
+        values: &mut Values,
+        revisions: Vec<(Revision, Vec<Change>)>,
+    ) -> ControlFlow<Option<Good<T>>> {
         for (revision, changes) in revisions.into_iter().rev() {
             for Change { key, now, previous, .. } in changes {
                 let key = key.slice(self.prefix.len()..);
@@ -125,16 +150,17 @@ impl<T: DeserializeOwned + Send + Sync + 'static> LoadConfig<T> {
                     (Some(previous), _) => values.insert(key, previous.value),
                     (None, Some(created)) if created.version == 1 => values.remove(&key),
                     // The previous value was compacted meanwhile.
-                    (None, _) => return Ok(None),
+                    (None, _) => return ControlFlow::Break(None),
                 };
             }
             // Before the first `apply`, there were only the defaults. Those never replace a configuration.
-            if let Some(Ok(value)) = (!values.is_empty()).then(|| self.check(&values)) {
-                return Ok(Some(Good { value, revision: revision - 1, values }));
+            if let Some(Ok(value)) = (!values.is_empty()).then(|| self.check(values)) {
+                let (revision, values) = (revision - 1, values.clone());
+                return ControlFlow::Break(Some(Good { value, revision, values }));
             }
             yield_now().await;
         }
-        Ok(None)
+        ControlFlow::Continue(())
     }
 
     /// Returns the changes of each revision from `first` to `last`, with the previous values.

@@ -123,7 +123,11 @@ fn every_representation_of_an_enum_is_read() {
         Off,
         Fixed(u8),
         Between { min: u8, max: u8 },
+        OneOf { all: Vec<u8>, first: u8 },
     }
+    let expected =
+        [External::OneOf { all: Vec::new(), first: 1 }, External::Between { min: 1, max: 2 }];
+    assert_eq!(field("it/0/OneOf/first=1;it/1/Between/min=1;it/1/Between/max=2"), Ok(expected));
     assert_eq!(field("it=Off"), Ok(External::Off));
     assert_eq!(field("it/Fixed=3"), Ok(External::Fixed(3)));
     assert_eq!(
