@@ -39,7 +39,7 @@ fn holder_notices_broken_lock() {
     run(async |kv| {
         let guard = kv.lock("nightly").ttl(LONG).acquire().await?;
         // Other clients that join and leave the queue do not affect the holder.
-        assert!(!kv.lock("nightly").try_acquire().await?.is_applied(), "it is taken");
+        assert!(kv.lock("nightly").try_acquire().await?.applied().is_err(), "it is taken");
         assert!(timeout(Duration::from_millis(200), guard.lost()).await.is_err(), "it is held");
         assert!(!guard.is_lost(), "it is held");
         kv.delete(prefix("__lock/")).await?;

@@ -165,7 +165,7 @@ fn transaction_takes_the_first_of_more_jobs_than_it_could_depend_on() {
         });
         let error = counted.await.expect_err("each counted key is a condition");
         assert!(
-            error.kind() == ErrorKind::TooLarge && error.hint().ends_with("set a limit"),
+            error.kind() == ErrorKind::BadInput && error.hint().ends_with("set a limit"),
             "{error:?}"
         );
         Ok(())

@@ -153,12 +153,12 @@ fn locks_are_per_scope_and_fence_any_scope() {
         let (a, b) = (kv.scoped("a/"), kv.scoped("b/"));
         let global = kv.lock("leader").acquire().await?;
         let leader = a.lock("leader").value("one").acquire().await?;
-        assert!(!a.lock("leader").try_acquire().await?.is_applied());
+        assert!(a.lock("leader").try_acquire().await?.applied().is_err());
         b.lock("leader").try_acquire().await?.applied()?.release().await?;
         assert_eq!(kv.count(prefix("a/__lock/leader/")).await?.count, 1);
 
         let etcd = a.etcd_lock("nightly").acquire().await?;
-        assert!(!kv.etcd_lock("a/nightly").try_acquire().await?.is_applied());
+        assert!(kv.etcd_lock("a/nightly").try_acquire().await?.applied().is_err());
         etcd.release().await?;
 
         for (writer, guard) in [(&a, &leader), (&b, &leader), (&kv, &leader), (&a, &global)] {

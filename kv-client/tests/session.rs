@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, poll};
 use kv_client::{Client, Conditional, ErrorKind, Result, SessionEvent, all, prefix};
 use kv_testbed::{Links, run, run_on, until};
+use kv_types::{Limit, LimitChange, Resource, Subject};
 use tokio::time::{Instant, sleep, timeout};
 
 const TTL: Duration = Duration::from_secs(10);
@@ -194,6 +195,25 @@ fn session_outlasts_an_outage_without_a_gap_in_its_registration() {
 }
 
 #[test]
+fn session_moves_to_a_recreated_cluster() {
+    run_on(1, async |cluster| {
+        let session = cluster.client().session(TTL).await?;
+        session.register("services/a", "").await?;
+        let mut events = session.events();
+        cluster.kill(1);
+        cluster.wipe(1);
+        cluster.restart(1).await;
+        assert_eq!(events.by_ref().skip(1).next().await, Some(SessionEvent::Restored));
+        assert!(
+            timeout(3 * TTL, events.next()).await.is_err(),
+            "the old lease's end spares the new"
+        );
+        assert!(cluster.client().exists("services/a").await?);
+        Ok(())
+    });
+}
+
+#[test]
 fn healthy_session_is_never_lost_and_writes_nothing() {
     run_on(3, async |cluster| {
         let kv = cluster.client();
@@ -261,5 +281,67 @@ fn waiter_that_loses_its_lease_is_told_so_or_queues_up_again() {
         drop(holder);
         let next: Result<_> = timeout(PROMPT, in_session).await??;
         Ok(next.map(drop)?)
+    });
+}
+
+#[test]
+fn lost_guard_that_is_kept_does_not_block_its_session() {
+    run(async |kv| {
+        let (session, mut former) = (kv.session(TTL).await?, Vec::new());
+        for is_revoked in [false, true, false] {
+            former.push(timeout(TTL, session.lock("leader").acquire()).await??);
+            match is_revoked {
+                true => drop(kv.revoke_lease(session.lease()).await?),
+                false => drop(kv.delete(all()).await?),
+            }
+        }
+        let guard = timeout(TTL, session.lock("leader").acquire()).await??;
+        drop(former);
+        assert!(timeout(TTL, guard.lost()).await.is_err());
+        Ok(())
+    });
+}
+
+#[test]
+fn registration_whose_call_is_dropped_is_kept_like_any_other() {
+    run(async |kv| {
+        let session = kv.session(TTL).await?;
+        session.register("web", "ready").await?;
+        assert!(session.register("web", "draining").now_or_never().is_none());
+        sleep(PROMPT).await;
+        kv.delete("web").await?;
+        sleep(PROMPT).await;
+        assert_eq!(value(&kv, "web").await, Some("draining".into()));
+        Ok(())
+    });
+}
+
+#[test]
+fn close_revokes_a_lease_that_only_the_client_has_lost() {
+    run_on(1, async |cluster| {
+        let kv = cluster.client();
+        let guard = kv.lock("leader").ttl(TTL).acquire().await?;
+        cluster.kill(1);
+        guard.lost().await;
+        sleep(TTL).await;
+        cluster.restart(1).await;
+        assert_eq!(queued(&kv).await, 1);
+        kv.close().await?;
+        assert_eq!(queued(&kv).await, 0);
+        Ok(())
+    });
+}
+
+#[test]
+fn no_rate_delays_the_release_of_a_session_lock() {
+    run(async |kv| {
+        let session = kv.session(TTL).await?;
+        let guard = session.lock("leader").visible_to_etcd().acquire().await?;
+        let limit = Limit { subject: Subject::EveryUser, resource: Resource::Writes, max: 1 };
+        kv.change_limits(LimitChange::Set(vec![limit])).await?;
+        while timeout(PROMPT, kv.put("busy", "")).await.is_ok() {}
+        timeout(PROMPT, guard.release()).await??;
+        assert_eq!(queued(&kv).await, 0);
+        Ok(())
     });
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_types::{Relation, Revision};
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::sync::{SetOnce, watch};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::coordination::fence::Fence;
 use crate::coordination::keeper::RENEWED_AFTER;
@@ -24,19 +24,25 @@ use crate::net::background::Resident;
 #[must_use = "the lock is released when its guard is dropped"]
 pub struct LockGuard {
     place: Place,
-    /// It starts with the first check for a loss, so that a holder that makes none costs no watch.
+    /// It starts with the first check for a loss, so that a holder that makes none costs no watch. In a session it also starts
+    /// after a while, since the next task there must wait until the key is known to be gone.
     watch: OnceLock<KeyWatch>,
 }
 
 #[derive(Debug)]
 struct KeyWatch {
     is_removed: watch::Receiver<bool>,
+    is_checked: Arc<SetOnce<()>>,
     _task: Arc<Resident>,
 }
 
 impl LockGuard {
-    pub(super) const fn new(place: Place) -> Self {
-        Self { place, watch: OnceLock::new() }
+    pub(super) fn new(place: Place) -> Self {
+        let guard = Self { place, watch: OnceLock::new() };
+        if guard.place.lock.session.is_some() {
+            guard.watch.get_or_init(|| guard.watch_key());
+        }
+        guard
     }
 
     /// Returns the fencing token, which exceeds that of every earlier holder. Pass it to resources that the lock
@@ -73,7 +79,8 @@ impl LockGuard {
         publish.commit().await.map(drop)
     }
 
-    /// Returns whether the lock may have been lost, as far as [`lost`](Self::lost) has noticed. [Example](Self::lost)
+    /// Returns whether the lock may have been lost, as far as [`lost`](Self::lost) has noticed. The first check
+    /// cannot know yet whether the key was deleted, so only a [fence](Self::fence) makes a write safe. [Example](Self::lost)
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.place.lease.is_lost() || *self.is_removed().borrow()
@@ -121,26 +128,33 @@ impl LockGuard {
     }
 
     fn is_removed(&self) -> &watch::Receiver<bool> {
-        &self.watch.get_or_init(|| self.watch_key()).is_removed
+        let watch = self.watch.get_or_init(|| self.watch_key());
+        let _was_first = watch.is_checked.set(());
+        &watch.is_removed
     }
 
     fn watch_key(&self) -> KeyWatch {
         let (sender, is_removed) = watch::channel(false);
         let (client, key) = (self.place.lock.client.for_background(), self.place.key.clone());
         let (fence, pause) = (self.fence(), self.ttl() / RENEWED_AFTER);
+        let (is_checked, turn) = (Arc::new(SetOnce::new()), Arc::clone(&self.place.turn));
+        let start = Arc::clone(&is_checked);
         let _task = self.place.lock.client.background().keep_running(move || {
             let (client, key, sender) = (client.clone(), key.clone(), sender.clone());
+            let (start, turn) = (Arc::clone(&start), Arc::clone(&turn));
             Box::pin(async move {
+                let _checked_or_due = timeout(pause, start.wait()).await;
                 // Each attempt begins with a read, so this polls if a limit refuses the watch.
                 while let Err(error) = client.wait_for_deletion(&key, Some(fence)).await
                     && error.kind() != ErrorKind::AnotherCluster
                 {
                     sleep(pause).await;
                 }
+                turn.lock().take();
                 sender.send_replace(true);
             })
         });
-        KeyWatch { is_removed, _task }
+        KeyWatch { is_removed, is_checked, _task }
     }
 
     /// Returns how long the lock stays held after its holder disappears. [Example](Self::lost_within)

@@ -31,14 +31,24 @@ pub(super) struct Kept {
 
 impl Drop for Kept {
     fn drop(&mut self) {
-        self.keeper.kept.lock().leases.remove(&self.id);
+        let leases = &mut self.keeper.kept.lock().leases;
+        if leases.get(&self.id).is_some_and(|held| self.is(held)) {
+            leases.remove(&self.id);
+        }
     }
 }
 
 impl Kept {
+    /// Returns whether `held` is this lease. A later one may have the same id, in a recreated cluster or by the program's choice.
+    fn is(&self, held: &Renewal) -> bool {
+        held.until.subscribe().same_channel(&self.until)
+    }
+
     /// Marks the lease as lost, and stops renewing it.
     pub(super) fn abandon(&self) {
-        if let Some(held) = self.keeper.kept.lock().leases.get(&self.id) {
+        if let Some(held) =
+            self.keeper.kept.lock().leases.get(&self.id).filter(|held| self.is(held))
+        {
             held.until.send_replace(None);
         }
     }
@@ -54,7 +64,7 @@ pub(crate) struct LeaseKeeper {
 
 #[derive(Debug, Default)]
 struct Registry {
-    /// Abandoned ones stay while they have a handle, so that closing the client revokes them.
+    /// Lost ones stay while they have a handle. The cluster may still have them, so closing the client revokes them.
     leases: BTreeMap<LeaseId, Renewal>,
     is_closed: bool,
     /// The time of the next renewal; `None` if there is no lease to renew.
@@ -69,6 +79,8 @@ struct Renewal {
     since: Instant,
     /// The [`Directory::cluster_number`](crate::net::endpoints::Directory::cluster_number) that the lease belongs to.
     cluster: u64,
+    /// Whether the program has chosen the id, which another may then choose once the lease has ended.
+    is_id_chosen: bool,
     until: watch::Sender<Option<Instant>>,
 }
 
@@ -92,12 +104,13 @@ impl LeaseKeeper {
         if self.kept.lock().is_closed { Err(Error::closed("client")) } else { Ok(()) }
     }
 
-    /// Abandons all leases, refuses further ones, and returns those that exist in this cluster.
+    /// Abandons all leases, refuses further ones, and returns those that may exist in this cluster.
     pub(super) fn close(&self, cluster: u64) -> Vec<LeaseId> {
         let (mut kept, now) = (self.kept.lock(), Instant::now());
         kept.is_closed = true;
         kept.leases.values().for_each(|held| _ = held.until.send_replace(None));
-        let exists = |held: &Renewal| now < held.end() && held.cluster == cluster;
+        let exists =
+            |held: &Renewal| held.cluster == cluster && (now < held.end() || !held.is_id_chosen);
         kept.leases.iter().filter(|(_id, held)| exists(held)).map(|(id, _held)| *id).collect()
     }
 
@@ -107,10 +120,16 @@ impl LeaseKeeper {
         id: LeaseId,
         ttl: Duration,
         since: Instant,
+        is_id_chosen: bool,
     ) -> Result<Kept> {
         let (sender, until) = watch::channel(Some(since + ttl));
-        let held =
-            Renewal { ttl, since, cluster: client.directory().cluster_number(), until: sender };
+        let held = Renewal {
+            ttl,
+            since,
+            cluster: client.directory().cluster_number(),
+            is_id_chosen,
+            until: sender,
+        };
         let due = held.due();
         let mut kept = self.kept.lock();
         if kept.is_closed {
@@ -143,13 +162,9 @@ impl LeaseKeeper {
     fn due(&self, cluster: u64) -> Vec<LeaseId> {
         let now = Instant::now();
         let leases = &mut self.kept.lock().leases;
-        leases.retain(|_id, held| {
-            let is_expired = now >= held.end() || held.cluster != cluster;
-            if is_expired {
-                held.until.send_replace(None);
-            }
-            !is_expired
-        });
+        for held in leases.values().filter(|held| now >= held.end() || held.cluster != cluster) {
+            held.until.send_if_modified(|until| until.take().is_some());
+        }
         let soon = |held: &Renewal| {
             !held.is_abandoned() && now >= held.since + held.ttl / (2 * RENEWED_AFTER)
         };
@@ -217,7 +232,8 @@ mod tests {
         let (keeper, now) = (client.lease_keeper(), Instant::now());
         let mut held = Vec::new();
         for (id, seconds, next) in [(1, 60, 20), (2, 90, 20), (3, 30, 10)] {
-            let kept = keeper.add(&client, LeaseId(id), Duration::from_secs(seconds), now).unwrap();
+            let kept =
+                keeper.add(&client, LeaseId(id), Duration::from_secs(seconds), now, false).unwrap();
             assert_eq!(
                 *kept.until.borrow(),
                 Some(now + Duration::from_secs(seconds)),

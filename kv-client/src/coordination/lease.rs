@@ -112,7 +112,8 @@ impl Grant {
         {
             sent_at = granted_at;
         }
-        let keep = || self.client.lease_keeper().add(&self.client, id, ttl, sent_at);
+        let keep =
+            || self.client.lease_keeper().add(&self.client, id, ttl, sent_at, self.id.is_some());
         let kept = self.keep_alive.then(keep).transpose()?;
         let cluster = self.client.directory().cluster_number();
         Ok(Lease { client: self.client, id, ttl, cluster, kept })
@@ -349,7 +350,8 @@ mod tests {
             .connect_lazily()
             .unwrap();
         let (started, ttl) = (Instant::now(), Duration::from_secs(6));
-        let kept = Some(client.lease_keeper().add(&client, LeaseId(7), ttl, started).unwrap());
+        let kept =
+            Some(client.lease_keeper().add(&client, LeaseId(7), ttl, started, false).unwrap());
         let lease = Lease { client, id: LeaseId(7), ttl, cluster: 0, kept };
         lease.expires_within(Duration::from_secs(1)).await;
         assert_eq!(started.elapsed().as_secs(), 5, "a second before its end");

@@ -36,10 +36,13 @@ const TTL: Duration = Duration::from_secs(10);
 /// ```
 /// # kv_server::testing::run(async |kv| {
 /// use std::time::Duration;
+/// use kv_client::Conditional;
 ///
 /// let guard = kv.lock("nightly").ttl(Duration::from_secs(3)).acquire().await?;
 /// println!("holding {:?} with fencing token {}", guard.name(), guard.fence());
-/// assert!(!kv.lock("nightly").try_acquire().await?.is_applied());
+/// if let Conditional::Applied(_second) = kv.lock("nightly").try_acquire().await? {
+///     unreachable!("it is held");
+/// }
 ///
 /// // The store applies this write only if the lock is still held.
 /// kv.put("report", "done").fenced_by(&guard).await?;
@@ -242,8 +245,15 @@ impl Lock {
         let place = match &self.session {
             None => self.place_with_own_lease().await?,
             Some(session) => {
-                let turn = session.turn(&self.name).await?;
-                Place::new(self, session.live_lease().await?, Some(turn))
+                let (lease, turn) = loop {
+                    let lease = session.live_lease().await?;
+                    kv_runtime::select! {
+                        biased;
+                        () = lease.lost() => {}
+                        Ok(turn) = session.turns(&lease, &self.name).acquire_owned() => break (lease, turn),
+                    }
+                };
+                Place::new(self, lease, Some(turn))
             }
         };
         let place = place.join().await?;
@@ -259,14 +269,15 @@ impl Lock {
     /// Any write error; [`Closed`](crate::ErrorKind::Closed).
     pub async fn try_acquire(self) -> Result<Conditional<LockGuard, Option<Holder>>> {
         self.check_ttl()?;
-        let place = match self.session.as_ref().map(|it| (it, it.try_turn(&self.name))) {
+        let place = match &self.session {
             None => self.place_with_own_lease().await?,
-            Some((session, Some(turn))) => {
-                Place::new(&self, session.live_lease().await?, Some(turn))
-            }
-            Some((_session, None)) => {
-                let (revision, current) = (self.client.revision().await?, self.holder().await?);
-                return Ok(Conditional::Refused { revision, current });
+            Some(session) => {
+                let lease = session.live_lease().await?;
+                let Ok(turn) = session.turns(&lease, &self.name).try_acquire_owned() else {
+                    let (revision, current) = (self.client.revision().await?, self.holder().await?);
+                    return Ok(Conditional::Refused { revision, current });
+                };
+                Place::new(&self, lease, Some(turn))
             }
         };
         let place = place.join().await?;

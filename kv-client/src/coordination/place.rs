@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_types::{KeyValue, Relation, Revision};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use parking_lot::Mutex;
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::client::interrupted;
 use crate::coordination::lease::Lease;
@@ -20,7 +21,7 @@ use crate::kv::consistency::Consistency;
 use crate::kv::feed::retry_transient;
 use crate::kv::keys::check_key;
 use crate::kv::operation::Conditional;
-use crate::kv::transaction::{Outcome, delete, either, get, key, put};
+use crate::kv::transaction::{Outcome, delete, get, key, put};
 
 /// An [`Entry`] that leaves the queue when it is dropped.
 #[derive(Debug)]
@@ -40,8 +41,8 @@ pub(super) struct Entry {
     pub(super) fence: Revision,
     /// Whether the key may have been written, or may still be, although the fence is zero.
     is_in_doubt: bool,
-    /// All tasks of a session would have the same key, so they take turns.
-    _turn: Option<Arc<OwnedSemaphorePermit>>,
+    /// All tasks of a session would have the same key, so they take turns. This one's lasts until the key is gone.
+    pub(super) turn: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
 }
 
 impl Place {
@@ -53,7 +54,7 @@ impl Place {
             twin: None,
             fence: Revision::ZERO,
             is_in_doubt: false,
-            _turn: turn.map(Arc::new),
+            turn: Arc::new(turn.into()),
         };
         Self { entry, has_left: false }
     }
@@ -63,10 +64,8 @@ impl Place {
         if self.lock.session.is_none() {
             return self.write().await;
         }
-        // It runs to its end even if the caller stops waiting.
-        let (client, (sender, joined)) = (self.lock.client.clone(), oneshot::channel());
-        drop(client.background().spawn(async move { drop(sender.send(self.write().await)) }));
-        joined.await.unwrap_or_else(|_dropped| Err(interrupted()))
+        let client = self.lock.client.clone();
+        client.background().run_to_end(self.write()).await.unwrap_or_else(|| Err(interrupted()))
     }
 
     async fn write(mut self) -> Result<Self> {
@@ -132,7 +131,7 @@ impl Drop for Place {
 }
 
 impl Entry {
-    pub(super) fn keys(&self) -> impl Iterator<Item = &Bytes> {
+    pub(super) fn keys(&self) -> impl DoubleEndedIterator<Item = &Bytes> {
         [&self.key].into_iter().chain(&self.twin)
     }
 
@@ -182,13 +181,12 @@ impl Entry {
         if self.fence == Revision::ZERO || self.lease.is_lost() {
             return Ok(());
         }
-        // The condition keeps a late attempt from deleting the session's next entry.
-        let remove = |it| {
+        // The condition keeps a late attempt from deleting the session's next entry. No rate limits a write of this form.
+        for it in self.keys().rev() {
             let is_same = key(it).created_is(Relation::Equal, self.fence);
-            either([is_same], [delete(it)], [])
-        };
-        let txn = self.lock.client.txn().then(self.keys().map(remove));
-        txn.commit().await.map(drop)
+            drop(self.lock.client.txn().when([is_same]).then([delete(it)]).commit().await?);
+        }
+        Ok(())
     }
 
     /// Waits until this entry is the first. Outages are tolerated until the lease is lost.

@@ -3,7 +3,7 @@
 //! Each key has a lock, under which it is written, so that a restoration never brings back an older value. Whoever holds that
 //! runs in the background, since a caller may stop polling.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use crate::client::interrupted;
 use crate::coordination::session::{Session, Shared};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::kv::keys::IntoBytes;
 use crate::kv::transaction::{self as txn, delete, either, put};
 use crate::net::background::Resident;
@@ -73,7 +73,8 @@ impl Session {
     /// key meanwhile, the session leaves it alone until that is gone. So the user must be allowed to read the key too.
     ///
     /// # Errors
-    /// Any write error; [`Closed`](ErrorKind::Closed). An earlier registration of the key then stays in force.
+    /// Any write error; [`Closed`](ErrorKind::Closed). If it has had no [effect](Error::effect), an earlier registration of
+    /// the key stays in force. Otherwise, or if the call is dropped, the session keeps the new one.
     pub async fn register(&self, key: impl IntoBytes, value: impl IntoBytes) -> Result<()> {
         self.set(key.into_bytes(), Some(value.into_bytes())).await
     }
@@ -107,33 +108,36 @@ impl Session {
             shared.registrations.tidy(&key);
             result
         };
-        self.client().background().run(set).await.unwrap_or_else(|| Err(interrupted()))
+        self.client().background().run_to_end(set).await.unwrap_or_else(|| Err(interrupted()))
     }
 }
 
 impl Shared {
     async fn register(self: &Arc<Self>, key: &Bytes, slot: &Arc<Slot>, value: Bytes) -> Result<()> {
         let (client, mut registration) = (self.client.start_call(), slot.lock().await);
-        let lease = loop {
-            let lease = self.live_lease().await?;
+        let (lease, written) = loop {
+            let lease = self.live_lease(&client).await?;
             // Asking for the previous value shows now, rather than after a loss, whether the key may be read.
             match client.put(key, &value).lease(&lease).previous().await {
                 Err(error) if error.kind() == ErrorKind::LeaseNotFound => lease.abandon(),
-                written => break written.map(|_| lease.id())?,
+                Err(error) if error.effect() == Effect::None => return Err(error),
+                written => break (lease.id(), written.map(drop)),
             }
         };
         let watcher = registration.take().map_or_else(|| self.watch(key, slot), |it| it.watcher);
         *registration = Some(Registration { value, lease, watcher });
-        Ok(())
+        written
     }
 
     async fn unregister(&self, key: &Bytes, slot: &Slot) -> Result<()> {
-        let mut registration = slot.lock().await;
+        let (client, mut registration) = (self.client.start_call(), slot.lock().await);
         let current = self.lease().id();
         let last = registration.take().map_or(current, |it| it.lease);
-        let txn = self.client.txn().when([txn::key(key).lease(last)]).then([delete(key)]);
-        let otherwise = either([txn::key(key).lease(current)], [delete(key)], []);
-        txn.otherwise([otherwise]).commit().await.map(drop)
+        for lease in BTreeSet::from([last, current]) {
+            let is_own = txn::key(key).lease(lease);
+            drop(client.txn().when([is_own]).then([delete(key)]).commit().await?);
+        }
+        Ok(())
     }
 
     /// Starts the task that restores a key whenever it is gone.
@@ -170,7 +174,7 @@ impl Shared {
 
     /// Writes a key with the current lease, unless another program has taken it over.
     async fn restore_registration(&self, key: &Bytes, slot: &Slot) -> Result<()> {
-        let lease = self.live_lease().await?;
+        let lease = self.live_lease(&self.client).await?;
         let Some(registration) = &mut *slot.lock().await else { return Ok(()) };
         let write = || [put(key, &registration.value).lease(&lease)];
         let mut txn = self.client.txn().when([txn::key(key).absent()]).then(write());

@@ -4,14 +4,16 @@
 //! often still has the old lease after an outage, and the registrations then never disappear.
 
 use std::collections::HashMap;
+use std::mem;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use futures::{Stream, StreamExt as _, stream};
 use kv_types::LeaseId;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::client::Client;
@@ -63,8 +65,7 @@ pub enum SessionEvent {
 #[derive(Debug)]
 struct Owner {
     shared: Arc<Shared>,
-    /// For each name, the right of one task to be in the queue of that lock.
-    turns: Mutex<HashMap<Bytes, Weak<Semaphore>>>,
+    turns: Mutex<HashMap<(LeaseId, Bytes), Weak<Semaphore>>>,
     _task: Arc<Resident>,
 }
 
@@ -79,6 +80,8 @@ pub(super) struct Shared {
 #[derive(Debug)]
 struct State {
     lease: Arc<Lease>,
+    /// The previous lease, until it is revoked.
+    retired: Option<Arc<Lease>>,
     /// The number of events so far. They alternate, so it is odd from a loss until the session is restored.
     events: u64,
     /// The reason why it is not restored yet.
@@ -94,7 +97,13 @@ impl Client {
     /// Any write error; [`Closed`](ErrorKind::Closed).
     pub async fn session(&self, ttl: Duration) -> Result<Session> {
         let lease = self.lease(ttl).keep_alive().await?.into();
-        let state = watch::Sender::new(State { lease, events: 0, error: None, is_closed: false });
+        let state = watch::Sender::new(State {
+            lease,
+            retired: None,
+            events: 0,
+            error: None,
+            is_closed: false,
+        });
         let (client, registrations) = (self.clone(), Registrations::default());
         let shared = Arc::new(Shared { client, registrations, ttl, state });
         let kept = Arc::clone(&shared);
@@ -152,7 +161,7 @@ impl Session {
     /// Any write error. The lease then expires.
     pub async fn close(&self) -> Result<()> {
         self.shared().shut();
-        self.shared().lease().end().await
+        self.shared().end_leases().await
     }
 
     pub(super) fn shared(&self) -> &Arc<Shared> {
@@ -164,35 +173,23 @@ impl Session {
     }
 
     pub(super) async fn live_lease(&self) -> Result<Arc<Lease>> {
-        self.shared().live_lease().await
+        self.shared().live_lease(self.client()).await
     }
 
-    /// Waits until no other task of this session holds or awaits the lock with this name.
-    pub(super) async fn turn(&self, name: &Bytes) -> Result<OwnedSemaphorePermit> {
-        let mut state = self.shared().state.subscribe();
-        kv_runtime::select! {
-            biased;
-            _closed = state.wait_for(|state| state.is_closed) => Err(Error::closed("session")),
-            Ok(turn) = self.turns(name).acquire_owned() => Ok(turn),
-        }
-    }
-
-    pub(super) fn try_turn(&self, name: &Bytes) -> Option<OwnedSemaphorePermit> {
-        self.turns(name).try_acquire_owned().ok()
-    }
-
-    fn turns(&self, name: &Bytes) -> Arc<Semaphore> {
+    /// Returns the right of one task at a time to have a key with this lease in the queue of a lock.
+    pub(super) fn turns(&self, lease: &Lease, name: &Bytes) -> Arc<Semaphore> {
+        let key = (lease.id(), name.clone());
         let mut turns = self.0.turns.lock();
-        if let Some(turn) = turns.get(name).and_then(Weak::upgrade) {
+        if let Some(turn) = turns.get(&key).and_then(Weak::upgrade) {
             return turn;
         }
         if turns.len() == turns.capacity() {
-            turns.retain(|_name, turn| turn.strong_count() > 0);
+            turns.retain(|_key, turn| turn.strong_count() > 0);
             let len = turns.len();
             turns.reserve(len);
         }
         let turn = Arc::new(Semaphore::new(1));
-        turns.insert(name.clone(), Arc::downgrade(&turn));
+        turns.insert(key, Arc::downgrade(&turn));
         turn
     }
 }
@@ -200,9 +197,14 @@ impl Session {
 impl Drop for Owner {
     fn drop(&mut self) {
         if self.shared.shut() {
-            let lease = self.shared.lease();
+            let shared = Arc::clone(&self.shared);
             // If this fails, the lease expires.
-            drop(self.shared.client.background().spawn(async move { drop(lease.end().await) }));
+            drop(
+                self.shared
+                    .client
+                    .background()
+                    .spawn(async move { drop(shared.end_leases().await) }),
+            );
         }
     }
 }
@@ -213,14 +215,14 @@ impl Shared {
         Arc::clone(&self.state.borrow().lease)
     }
 
-    /// Returns a lease that is not lost. It waits for one within the client's timeout.
-    pub(super) async fn live_lease(&self) -> Result<Arc<Lease>> {
-        let (mut state, limit) = (self.state.subscribe(), self.client.default_timeout());
+    /// Returns a lease that is not lost. It waits for one until the deadline of `client`.
+    pub(super) async fn live_lease(&self, client: &Client) -> Result<Arc<Lease>> {
+        let (mut state, limit) = (self.state.subscribe(), client.default_timeout());
         let is_decided = |state: &State| {
             let is_hopeless = state.error.as_ref().is_some_and(|error| !error.is_transient());
             state.is_closed || !state.lease.is_lost() || is_hopeless
         };
-        drop(timeout(limit, state.wait_for(is_decided)).await);
+        drop(timeout(client.time_left(), state.wait_for(is_decided)).await);
         match &*state.borrow() {
             State { is_closed: true, .. } => Err(Error::closed("session")),
             State { lease, .. } if !lease.is_lost() => Ok(Arc::clone(lease)),
@@ -249,6 +251,12 @@ impl Shared {
         });
         self.registrations.close();
         was_open
+    }
+
+    async fn end_leases(&self) -> Result<()> {
+        let retired = self.state.borrow().retired.clone();
+        let leases = Vec::from_iter(retired.into_iter().chain([self.lease()]));
+        join_all(leases.iter().map(|lease| lease.end())).await.into_iter().collect()
     }
 
     /// Changes the state, unless the session is closed. Returns whether it did.
@@ -282,7 +290,10 @@ impl Shared {
         loop {
             match self.client.lease(self.ttl).keep_alive().await.map(Arc::new) {
                 Ok(lease) => {
-                    let replace = |it: &mut State| (it.lease, it.error) = (lease.clone(), None);
+                    let replace = |state: &mut State| {
+                        state.retired = Some(mem::replace(&mut state.lease, Arc::clone(&lease)));
+                        state.error = None;
+                    };
                     return self.change(replace).then_some(lease);
                 }
                 Err(error) if error.kind() == ErrorKind::Closed => return None,
@@ -297,7 +308,9 @@ impl Shared {
     async fn restore(&self, old: &Lease) {
         let mut restored = self.restore_registrations().await;
         // Its locks would hold up the new lease's. If this fails, it expires.
-        drop(old.end().await);
+        if old.end().await.is_ok() {
+            self.change(|state| state.retired = None);
+        }
         while let Err(error) = restored {
             self.change(|state| state.error = Some(error.clone()));
             self.pause_after(&error).await;

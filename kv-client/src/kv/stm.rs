@@ -296,7 +296,7 @@ impl Attempt {
         match self.client.write_with_ttls(operation, ttls, self.fence.as_ref()).await {
             Ok(Response::Transaction { result, .. }) => Ok(result.succeeded),
             Err(error)
-                if error.kind() == ErrorKind::TooLarge
+                if matches!(error.kind(), ErrorKind::TooLarge | ErrorKind::BadInput)
                     && self.read.len() > self.written.len()
                     && !self.ranges.is_empty() =>
             {

@@ -26,7 +26,7 @@ pub(crate) struct Background(RwLock<Host>);
 #[derive(Debug)]
 struct Host {
     runtime: Handle,
-    /// Each entry belongs to a future of a caller, which bounds their number. The channel closes with the runtime.
+    /// Each entry belongs to a recent future of a caller, which bounds their number. The channel closes with the runtime.
     calls: mpsc::UnboundedSender<Work>,
     residents: Vec<Weak<Resident>>,
 }
@@ -77,10 +77,24 @@ impl Background {
                 output = call => drop(sender.send(output)),
             }
         };
+        self.start(work);
+        output.await.ok()
+    }
+
+    /// Like [`run`](Self::run), but `call` runs to its end even if the returned future is dropped. It must have a deadline.
+    pub(crate) async fn run_to_end<T: Send + 'static>(
+        &self,
+        call: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let (sender, output) = oneshot::channel();
+        self.start(async move { drop(sender.send(call.await)) });
+        output.await.ok()
+    }
+
+    fn start(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.revive();
         let unsent = self.0.read().calls.send(Box::pin(work.in_current_span()));
         drop(unsent);
-        output.await.ok()
     }
 
     /// Spawns a task that ends with its runtime.

@@ -80,9 +80,12 @@ fn lock_is_exclusive_and_fences_the_previous_holder() {
     Setup::nodes(4).run(async |cluster| {
         let client = cluster.client();
         let first = client.lock("nightly").acquire().await.unwrap();
-        assert!(!client.lock("nightly").try_acquire().await.unwrap().is_applied(), "it is taken");
+        assert!(
+            client.lock("nightly").try_acquire().await.unwrap().applied().is_err(),
+            "it is taken"
+        );
         let other = client.lock("nightly/backup").try_acquire().await.unwrap();
-        assert!(other.is_applied(), "a lock with a common name prefix is independent");
+        let _other = other.applied().expect("a lock with a common name prefix is independent");
         let holder = client.lock("nightly").holder().await.unwrap();
         assert_eq!(holder.map(|holder| holder.fence), Some(first.fence()));
         client.put("out", "first").fenced_by(&first).await.unwrap();
@@ -105,6 +108,9 @@ fn lock_is_exclusive_and_fences_the_previous_holder() {
         assert_eq!(late.kind(), ErrorKind::LockLost);
         client.put("out", "second").fenced_by(&second).await.unwrap();
         second.release().await.unwrap();
-        assert!(client.lock("nightly").try_acquire().await.unwrap().is_applied(), "free again");
+        assert!(
+            client.lock("nightly").try_acquire().await.unwrap().applied().is_ok(),
+            "free again"
+        );
     });
 }

@@ -8,8 +8,9 @@ use kv_client::{
     typed::Cache,
 };
 use tests::{
-    cluster::{WAIT_LIMIT, node, wait_until},
+    cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     process::run,
+    programs,
 };
 use tokio::time::timeout;
 
@@ -92,4 +93,18 @@ async fn scoped_cache_survives_a_new_leader_compaction_and_lost_permissions() {
     assert_eq!(next_values(&mut cache).await, [0; 0]);
     guard.release().await.unwrap();
     assert_eq!(root.count(all()).await.unwrap().count, 1, "only the key outside the scope remains");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn breaking_one_lock_of_a_session_spares_its_others() {
+    let cluster = Cluster::started(programs!(), 1).await;
+    let kv = cluster.client().await;
+    let session = kv.session(Duration::from_secs(600)).await.unwrap();
+    let broken = session.lock("a").visible_to_etcd().acquire().await.unwrap();
+    let spared = session.lock("b").acquire().await.unwrap();
+    let output = cluster.kvctl(&cluster.ids(), &["locks", "break", "a", "--yes"]);
+    assert!(output.status.success(), "{}", words(&output));
+    timeout(WAIT_LIMIT, broken.lost()).await.unwrap();
+    assert_eq!(kv.count(all()).await.unwrap().count, 1);
+    kv.put("report", "").fenced_by(&spared).await.unwrap();
 }

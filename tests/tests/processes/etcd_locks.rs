@@ -44,7 +44,7 @@ async fn etcd_lock_is_fair_and_fenced_across_clients() {
     let cluster = Cluster::started(programs!(), 1).await;
     let kv = cluster.client().await;
     let first = etcdctl_lock(&cluster, &kv, 1, "").await;
-    assert!(!kv.etcd_lock("nightly").try_acquire().await.unwrap().is_applied());
+    assert!(kv.etcd_lock("nightly").try_acquire().await.unwrap().applied().is_err());
     shell(&cluster, "kvctl lock --etcd nightly --wait 10ms -- true", 1);
     let second = tokio::spawn(kv.etcd_lock("nightly").acquire());
     queued(&kv, 2).await;
@@ -75,7 +75,7 @@ async fn native_and_etcd_locks_of_one_name_have_one_holder() {
     let cluster = Cluster::started(programs!(), 1).await;
     let kv = cluster.client().await;
     let etcdctl = etcdctl_lock(&cluster, &kv, 1, "").await;
-    assert!(!kv.lock("nightly").try_acquire().await.unwrap().is_applied());
+    assert!(kv.lock("nightly").try_acquire().await.unwrap().applied().is_err());
     assert_contains(&shell(&cluster, "kvctl lock nightly --wait 10ms -- true", 1), "waiting for");
     assert_contains(&shell(&cluster, "kvctl locks break nightly --yes", 1), "pass --etcd");
     let native = tokio::spawn(kv.lock("nightly").visible_to_etcd().acquire());

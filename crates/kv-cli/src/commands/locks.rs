@@ -8,6 +8,7 @@ use bytes::Bytes;
 use kv_client::{
     Client, ErrorKind,
     tools::{Kind, queues},
+    transaction::delete,
 };
 use kv_formats::jsonl::Object;
 use kv_types::{
@@ -139,9 +140,17 @@ async fn break_lock(
         let question = format!("break lock {shown}, held by {}?", describe_client(&holder.value));
         ask::confirm(&question, "the lock was not broken").await?;
     }
-    // Revoke the lease, so that even a holder that does not watch its key notices.
+    // The lease of a session may hold other locks, which must not pass on.
+    let mut on_lease = Vec::new();
+    for kind in [Kind::Native, Kind::Etcd].into_iter().filter(|_| kind == Kind::Native) {
+        let entries = queues(kv, kind).await.unwrap_or_default().into_iter().flat_map(|it| it.1);
+        on_lease.extend(entries.filter(|it| it.lease == holder.lease && it.key != holder.key));
+    }
+    let (twin, others): (Vec<_>, Vec<_>) =
+        on_lease.into_iter().partition(|it| it.create_revision == holder.create_revision);
+    // Otherwise revoke it, so that even a holder that does not watch its key notices.
     let revoked = match holder.lease {
-        LeaseId::NONE => None,
+        lease if lease == LeaseId::NONE || !others.is_empty() => None,
         lease => match kv.revoke_lease(lease).await {
             Ok(deleted) => Some(deleted.revision),
             Err(error) if error.kind() == ErrorKind::LeaseNotFound => None,
@@ -150,7 +159,10 @@ async fn break_lock(
     };
     let revision = match revoked {
         Some(revision) => revision,
-        None => kv.delete(&holder.key).await.map_err(Failure::Write)?.revision,
+        None => {
+            let deletes = twin.iter().chain([&holder]).map(|it| delete(&it.key));
+            kv.txn().then(deletes).commit().await.map_err(Failure::Write)?.revision
+        }
     };
     output.line(&match output.format() {
         Format::Json => Object::new().with("revision", revision.0).to_line(),

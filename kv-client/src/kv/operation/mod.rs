@@ -52,7 +52,8 @@ pub enum Conditional<T = Written, Current = Option<KeyValue>> {
 }
 
 impl<T, Current> Conditional<T, Current> {
-    /// Returns whether the condition held, so that the write was applied.
+    /// Returns whether the condition held, so that the write was applied. An attempt to take a lock lacks this method, since
+    /// the guard would be dropped, and the lock released, before the program acts on the answer.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -61,7 +62,10 @@ impl<T, Current> Conditional<T, Current> {
     /// # Ok(()) });
     /// ```
     #[must_use]
-    pub fn is_applied(&self) -> bool {
+    pub fn is_applied(&self) -> bool
+    where
+        T: Clone,
+    {
         matches!(self, Self::Applied(_))
     }
 
