@@ -74,6 +74,10 @@ struct Read {
     revision: Revision,
     lease: LeaseId,
     /// `None` also if the key was only counted.
+    #[cfg_attr(
+        not(feature = "typed"),
+        expect(dead_code, reason = "only a typed put needs the old value")
+    )]
     value: Option<Bytes>,
 }
 
@@ -132,6 +136,7 @@ impl Attempt {
         self.scan_with_own_writes(scan, true).await
     }
 
+    #[cfg(feature = "typed")]
     pub(crate) async fn count(&mut self, scan: Scan) -> Result<u64> {
         if scan.limit.is_some() || self.written_in(&scan.range).next().is_some() {
             return Ok(self.scan_with_own_writes(scan, false).await?.len() as u64);
@@ -216,6 +221,7 @@ impl Attempt {
     }
 
     /// Returns the value of a key, if this run has read or written it.
+    #[cfg(feature = "typed")]
     pub(crate) fn seen(&self, key: &Bytes) -> Option<&Bytes> {
         match self.written.get(key) {
             Some(written) => written.as_ref().map(|(value, _lifetime)| value),

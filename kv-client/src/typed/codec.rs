@@ -1,8 +1,9 @@
-//! [`Codec`], and the two that come with the client.
+//! [`Codec`], and those that come with the client.
 
 use std::fmt::Display;
 use std::str::FromStr;
 
+use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -147,5 +148,27 @@ impl<V: FromStr<Err: Display> + Display> Codec<V> for Text {
 
     fn rewrite(&self, _stored: &[u8], value: &V) -> Result<Vec<u8>, CodecError> {
         self.encode(value)
+    }
+}
+
+/// A codec that leaves the bytes as they are.
+///
+/// ```
+/// # kv_server::testing::run(async |kv| {
+/// let thumbnails = kv.keyspace_with::<u64, bytes::Bytes>("thumbnails/", kv_client::typed::Raw);
+/// thumbnails.put(7, &vec![0xff, 0xd8].into()).await?;
+/// assert!(thumbnails.get(7).await?.is_some_and(|found| found.value.len() == 2));
+/// # Ok(()) });
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Raw;
+
+impl Codec<Bytes> for Raw {
+    fn encode(&self, value: &Bytes) -> Result<Vec<u8>, CodecError> {
+        Ok(value.to_vec())
+    }
+
+    fn decode(&self, bytes: &[u8]) -> Result<Bytes, CodecError> {
+        Ok(Bytes::copy_from_slice(bytes))
     }
 }

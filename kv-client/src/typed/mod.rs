@@ -25,7 +25,7 @@ mod watch;
 
 pub use self::attempt::TypedAttempt;
 pub use self::cache::{Cache, Update};
-pub use self::codec::{Codec, CodecError, Json, Text};
+pub use self::codec::{Codec, CodecError, Json, Raw, Text};
 pub use self::config::{Config, LoadConfig};
 pub use self::key::{AsKey, Key, KeyPrefix};
 pub use self::keyspace::{Keyspace, Versioned};

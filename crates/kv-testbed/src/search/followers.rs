@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream::BoxStream};
 use kv_client::{
     ErrorKind, Result,
-    typed::{Change, Event, Keyspace, Update, Versioned},
+    typed::{Change, Event, Keyspace, Raw, Update, Versioned},
 };
 use kv_types::{KeyRange, Revision};
 use tokio::time::timeout;
@@ -15,7 +15,6 @@ use tokio::time::timeout;
 use super::{
     careless::interrupt,
     ledger::{Listing, PREFIX},
-    listings::Raw,
     world::{World, random, up_to},
 };
 

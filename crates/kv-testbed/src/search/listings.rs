@@ -6,7 +6,7 @@ use bytes::Bytes;
 use etcd_wire::messages::{RangeRequest, RangeResponse};
 use kv_client::{
     Client, Consistency, ErrorKind, Result,
-    typed::{Cache, Codec, CodecError},
+    typed::{Cache, Raw},
 };
 use kv_types::{KeyRange, KeyValue, Revision};
 use tokio::time::Instant;
@@ -20,19 +20,6 @@ use super::{
 
 const PAUSE: Duration = Duration::from_millis(600);
 const MAX_AGE: Duration = Duration::from_millis(500);
-
-/// Decodes any value as it is.
-pub(super) struct Raw;
-
-impl Codec<Bytes> for Raw {
-    fn encode(&self, value: &Bytes) -> Result<Vec<u8>, CodecError> {
-        Ok(value.to_vec())
-    }
-
-    fn decode(&self, bytes: &[u8]) -> Result<Bytes, CodecError> {
-        Ok(Bytes::copy_from_slice(bytes))
-    }
-}
 
 struct Lister<'a> {
     world: &'a World<'a>,

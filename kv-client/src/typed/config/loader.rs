@@ -21,7 +21,7 @@ use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::kv::keys::prefix;
 use crate::kv::watch::WatchEvent;
 use crate::typed::cache::AbortOnDrop;
-use crate::typed::{Codec, CodecError, Snapshot, Update};
+use crate::typed::{Raw, Snapshot, Update};
 
 /// The number of waiting revisions of which only the newest good one is published.
 const BATCH_MAX: usize = 256;
@@ -32,19 +32,6 @@ const SUSPECTS_SHOWN: usize = 3;
 
 /// The values by key, without the prefix.
 type Values = BTreeMap<Bytes, Bytes>;
-
-/// The codec of values that are not decoded one by one.
-struct Raw;
-
-impl Codec<Bytes> for Raw {
-    fn encode(&self, value: &Bytes) -> Result<Vec<u8>, CodecError> {
-        Ok(value.to_vec())
-    }
-
-    fn decode(&self, bytes: &[u8]) -> Result<Bytes, CodecError> {
-        Ok(Bytes::copy_from_slice(bytes))
-    }
-}
 
 /// A state of the keys that has passed.
 struct Good<T> {
