@@ -91,7 +91,8 @@ impl<K, V> Event<K, V> {
     /// Returns the revision up to which all changes have been delivered.
     ///
     /// ```no_run
-    /// # async fn example(names: kv_client::Keyspace<u64, String>, last: kv_client::typed::Event<u64, String>) -> kv_client::Result<()> {
+    /// # use kv_client::typed::{Event, Keyspace};
+    /// # async fn example(names: Keyspace<u64, String>, last: Event<u64, String>) -> kv_client::Result<()> {
     /// let events = names.watch().from_revision(last.revision() + 1).await?;
     /// # Ok(()) }
     /// ```
