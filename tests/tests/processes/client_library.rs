@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 use futures::StreamExt as _;
 use kv_client::{
     Client, ClientBuilder, Credentials, ErrorKind, WatchEvent, admin::Permission, all, prefix,
-    typed::Cache,
+    typed::{Cache, Snapshot},
 };
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node, wait_until},
@@ -22,7 +22,10 @@ async fn connect(vars: &[(&str, &str)]) -> Client {
 }
 
 async fn next_values(cache: &mut Cache<String, u32>) -> Vec<u32> {
-    let snapshot = timeout(WAIT_LIMIT, cache.changed()).await.unwrap().unwrap();
+    values(&timeout(WAIT_LIMIT, cache.changed()).await.unwrap().unwrap())
+}
+
+fn values(snapshot: &Snapshot<String, u32>) -> Vec<u32> {
     snapshot.iter().map(|it| it.value).collect()
 }
 
@@ -69,7 +72,8 @@ async fn scoped_cache_survives_a_new_leader_compaction_and_lost_permissions() {
     app.delete("n/a").fenced_by(&guard).await.unwrap();
     assert_eq!(next_values(&mut cache).await, [2]);
 
-    // Without its permission, the cache misses changes, which are then compacted.
+    // Without its permission, the cache misses changes. After the compaction, a node may still have them in memory, so the
+    // cache either reloads or applies them one by one.
     let read = || Permission::Read(prefix("app/"));
     root.access().deny("app", read()).await.unwrap();
     let denied = wait_until(WAIT_LIMIT, async || cache.error().ok_or("no error".to_owned()));
@@ -77,10 +81,10 @@ async fn scoped_cache_survives_a_new_leader_compaction_and_lost_permissions() {
     root.put("app/n/c", "3").await.unwrap();
     root.delete("app/n/b").await.unwrap();
     root.cluster().compact(root.put("app/n/d", "4").await.unwrap().revision).await.unwrap();
-    assert!(cache.get("b").unwrap().is_some());
+    assert_eq!(values(&cache.snapshot()), [2]);
     root.access().allow("app", read()).await.unwrap();
-    assert_eq!(next_values(&mut cache).await, [3, 4]);
     cache.sync().await.unwrap();
+    assert_eq!(next_values(&mut cache).await, [3, 4]);
     assert_eq!(cache.error(), None);
 
     // A token from a login works as well.
