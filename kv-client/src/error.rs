@@ -114,7 +114,7 @@ pub enum ErrorKind {
     NoSpace,
     /// The lease does not exist, or has expired.
     LeaseNotFound,
-    /// The lock that fences a write is no longer held, or a waiter has lost its place in the queue.
+    /// The lock that fences a write is no longer held, or a waiter is no longer in the queue.
     LockLost,
     /// A node sent an unexpected response, or no node has a protocol version in common with this client.
     Protocol,
@@ -224,7 +224,7 @@ impl Error {
             )
     }
 
-    /// Returns whether a request that is safe to repeat should be repeated.
+    /// Returns whether an idempotent request should be retried.
     pub(crate) fn is_transient(&self) -> bool {
         self.is_retryable() || self.kind() == ErrorKind::OutcomeUnknown
     }

@@ -263,7 +263,7 @@ fn registration_returns_when_its_key_is_gone_but_yields_to_a_successor() {
 }
 
 #[test]
-fn waiter_that_loses_its_lease_is_told_so_or_queues_up_again() {
+fn waiter_that_loses_its_lease_fails_or_queues_again() {
     run(async |kv| {
         let (holder, session) = (kv.lock("leader").acquire().await?, kv.session(TTL).await?);
         let waiters = [kv.lock("leader"), session.lock("leader")];
@@ -275,7 +275,7 @@ fn waiter_that_loses_its_lease_is_told_so_or_queues_up_again() {
             }
         }
         let error = alone.await?.expect_err("its lease is gone");
-        assert_eq!(error.to_string(), "lost the place in the queue of lock leader");
+        assert_eq!(error.to_string(), "no longer in the queue of lock leader");
         assert!(error.is_retryable());
         until("one waits again", async || queued(&kv).await == 2).await;
         drop(holder);

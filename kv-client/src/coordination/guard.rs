@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::coordination::fence::Fence;
 use crate::coordination::keeper::RENEWED_AFTER;
-use crate::coordination::place::Place;
+use crate::coordination::ticket::Ticket;
 use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::kv::keys::IntoBytes;
 use crate::kv::transaction::{key, put};
@@ -23,7 +23,7 @@ use crate::net::background::Resident;
 #[derive(Debug)]
 #[must_use = "the lock is released when its guard is dropped"]
 pub struct LockGuard {
-    place: Place,
+    ticket: Ticket,
     /// It starts with the first check for a loss, so that a holder that makes none costs no watch. In a session it also starts
     /// after a while, since the next task there must wait until the key is known to be gone.
     watch: OnceLock<KeyWatch>,
@@ -37,9 +37,9 @@ struct KeyWatch {
 }
 
 impl LockGuard {
-    pub(super) fn new(place: Place) -> Self {
-        let guard = Self { place, watch: OnceLock::new() };
-        if guard.place.lock.session.is_some() {
+    pub(super) fn new(ticket: Ticket) -> Self {
+        let guard = Self { ticket, watch: OnceLock::new() };
+        if guard.ticket.lock.session.is_some() {
             guard.watch.get_or_init(|| guard.watch_key());
         }
         guard
@@ -50,13 +50,13 @@ impl LockGuard {
     /// [Example](crate::Lock)
     #[must_use]
     pub fn fence(&self) -> Revision {
-        self.place.fence
+        self.ticket.fence
     }
 
     /// Returns the name of the lock. [Example](crate::Lock)
     #[must_use]
     pub fn name(&self) -> &Bytes {
-        &self.place.lock.name
+        &self.ticket.lock.name
     }
 
     /// Replaces the [value](crate::Lock::value) that other clients see for this holder. It keeps the lock and its token.
@@ -73,9 +73,9 @@ impl LockGuard {
     /// [`LockLost`](ErrorKind::LockLost); or any write error.
     #[doc(alias = "proclaim")]
     pub async fn publish(&self, value: impl IntoBytes) -> Result<()> {
-        let (place, value) = (&self.place, value.into_bytes());
-        let puts = place.keys().map(|key| put(key, &value).lease(&place.lease));
-        let publish = place.lock.client.txn().then(puts).fenced_by(self);
+        let (ticket, value) = (&self.ticket, value.into_bytes());
+        let puts = ticket.keys().map(|key| put(key, &value).lease(&ticket.lease));
+        let publish = ticket.lock.client.txn().then(puts).fenced_by(self);
         publish.commit().await.map(drop)
     }
 
@@ -83,7 +83,7 @@ impl LockGuard {
     /// cannot know yet whether the key was deleted, so only a [fence](Self::fence) makes a write safe. [Example](Self::lost)
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        self.place.lease.is_lost() || *self.is_removed().borrow()
+        self.ticket.lease.is_lost() || *self.is_removed().borrow()
     }
 
     /// Completes when the lock may have been lost, so that another client may hold it: its lease may have expired, or the
@@ -122,7 +122,7 @@ impl LockGuard {
     pub async fn lost_within(&self, time: Duration) {
         let mut is_removed = self.is_removed().clone();
         kv_runtime::select! {
-            () = self.place.lease.expires_within(time) => {}
+            () = self.ticket.lease.expires_within(time) => {}
             _removed = is_removed.wait_for(|is_removed| *is_removed) => {}
         }
     }
@@ -135,13 +135,13 @@ impl LockGuard {
 
     fn watch_key(&self) -> KeyWatch {
         let (sender, is_removed) = watch::channel(false);
-        let (client, key) = (self.place.lock.client.for_background(), self.place.key.clone());
+        let (client, key) = (self.ticket.lock.client.for_background(), self.ticket.key.clone());
         let (fence, pause) = (self.fence(), self.ttl() / RENEWED_AFTER);
-        let (is_checked, turn) = (Arc::new(SetOnce::new()), Arc::clone(&self.place.turn));
+        let (is_checked, permit) = (Arc::new(SetOnce::new()), Arc::clone(&self.ticket.permit));
         let start = Arc::clone(&is_checked);
-        let _task = self.place.lock.client.background().keep_running(move || {
+        let _task = self.ticket.lock.client.background().keep_running(move || {
             let (client, key, sender) = (client.clone(), key.clone(), sender.clone());
-            let (start, turn) = (Arc::clone(&start), Arc::clone(&turn));
+            let (start, permit) = (Arc::clone(&start), Arc::clone(&permit));
             Box::pin(async move {
                 let _checked_or_due = timeout(pause, start.wait()).await;
                 // Each attempt begins with a read, so this polls if a limit refuses the watch.
@@ -150,7 +150,7 @@ impl LockGuard {
                 {
                     sleep(pause).await;
                 }
-                turn.lock().take();
+                permit.lock().take();
                 sender.send_replace(true);
             })
         });
@@ -160,13 +160,13 @@ impl LockGuard {
     /// Returns how long the lock stays held after its holder disappears. [Example](Self::lost_within)
     #[must_use]
     pub fn ttl(&self) -> Duration {
-        self.place.lease.ttl()
+        self.ticket.lease.ttl()
     }
 
     /// Returns the earliest time at which another client may acquire the lock; `None` if it is lost. [Example](Self::lost_within)
     #[must_use]
     pub fn until(&self) -> Option<Instant> {
-        self.place.lease.until().filter(|_| !self.is_lost())
+        self.ticket.lease.until().filter(|_| !self.is_lost())
     }
 
     /// Releases the lock, and waits until the cluster has done so. [Example](crate::Lock)
@@ -175,18 +175,18 @@ impl LockGuard {
     /// Any write error. It is not an error if the lock was lost before.
     pub async fn release(self) -> Result<()> {
         drop(self.watch);
-        self.place.leave().await
+        self.ticket.leave().await
     }
 
     pub(crate) fn to_fence(&self) -> Fence {
-        let entry = key(self.place.lock.client.full_key(&self.place.key));
+        let entry = key(self.ticket.lock.client.full_key(&self.ticket.key));
         Fence::new(entry.created_is(Relation::Equal, self.fence()), self.lost_error())
     }
 
     /// Returns the error that reports the loss of this lock. [Example](Self::lost_within)
     #[must_use]
     pub fn lost_error(&self) -> Error {
-        let name = self.place.lock.client.full_key(self.name());
+        let name = self.ticket.lock.client.full_key(self.name());
         Error::new(
             ErrorKind::LockLost,
             Effect::None,

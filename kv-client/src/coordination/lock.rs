@@ -20,8 +20,8 @@ use tokio::time::sleep;
 use crate::client::Client;
 use crate::coordination::guard::LockGuard;
 use crate::coordination::lock_kind::{Kind, Queue};
-use crate::coordination::place::Place;
 use crate::coordination::session::Session;
+use crate::coordination::ticket::Ticket;
 use crate::error::{Error, Result};
 use crate::kv::keys::{IntoBytes, prefix};
 use crate::kv::operation::Conditional;
@@ -242,24 +242,24 @@ impl Lock {
     }
 
     async fn queue_up(&self, on_wait: impl FnMut(&[KeyValue])) -> Result<LockGuard> {
-        let place = match &self.session {
-            None => self.place_with_own_lease().await?,
+        let ticket = match &self.session {
+            None => self.ticket_with_own_lease().await?,
             Some(session) => {
-                let (lease, turn) = loop {
+                let (lease, permit) = loop {
                     let lease = session.live_lease().await?;
                     kv_runtime::select! {
                         biased;
                         () = lease.lost() => {}
-                        Ok(turn) = session.turns(&lease, &self.name).acquire_owned() => break (lease, turn),
+                        Ok(permit) = session.semaphore(&lease, &self.name).acquire_owned() => break (lease, permit),
                     }
                 };
-                Place::new(self, lease, Some(turn))
+                Ticket::new(self, lease, Some(permit))
             }
         };
-        let place = place.join().await?;
-        match place.wait(on_wait).await {
-            Ok(()) => Ok(LockGuard::new(place)),
-            Err(error) => Err(place.leave_after(error).await),
+        let ticket = ticket.join().await?;
+        match ticket.wait(on_wait).await {
+            Ok(()) => Ok(LockGuard::new(ticket)),
+            Err(error) => Err(ticket.leave_after(error).await),
         }
     }
 
@@ -269,31 +269,31 @@ impl Lock {
     /// Any write error; [`Closed`](crate::ErrorKind::Closed).
     pub async fn try_acquire(self) -> Result<Conditional<LockGuard, Option<Holder>>> {
         self.check_ttl()?;
-        let place = match &self.session {
-            None => self.place_with_own_lease().await?,
+        let ticket = match &self.session {
+            None => self.ticket_with_own_lease().await?,
             Some(session) => {
                 let lease = session.live_lease().await?;
-                let Ok(turn) = session.turns(&lease, &self.name).try_acquire_owned() else {
+                let Ok(permit) = session.semaphore(&lease, &self.name).try_acquire_owned() else {
                     let (revision, current) = (self.client.revision().await?, self.holder().await?);
                     return Ok(Conditional::Refused { revision, current });
                 };
-                Place::new(&self, lease, Some(turn))
+                Ticket::new(&self, lease, Some(permit))
             }
         };
-        let place = place.join().await?;
-        let (revision, current) = match place.ahead().await {
+        let ticket = ticket.join().await?;
+        let (revision, current) = match ticket.ahead().await {
             Ok(ahead) if ahead.is_empty() => {
-                return Ok(Conditional::Applied(LockGuard::new(place)));
+                return Ok(Conditional::Applied(LockGuard::new(ticket)));
             }
-            Ok(ahead) => (place.fence, ahead.first().map(holder)),
-            Err(error) => return Err(place.leave_after(error).await),
+            Ok(ahead) => (ticket.fence, ahead.first().map(holder)),
+            Err(error) => return Err(ticket.leave_after(error).await),
         };
-        place.leave().await.map(|()| Conditional::Refused { revision, current })
+        ticket.leave().await.map(|()| Conditional::Refused { revision, current })
     }
 
-    async fn place_with_own_lease(&self) -> Result<Place> {
+    async fn ticket_with_own_lease(&self) -> Result<Ticket> {
         let lease = self.client.lease(self.ttl.unwrap_or(TTL)).keep_alive().await?;
-        Ok(Place::new(self, lease.into(), None))
+        Ok(Ticket::new(self, lease.into(), None))
     }
 
     fn check_ttl(&self) -> Result<()> {

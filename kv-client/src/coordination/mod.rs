@@ -6,6 +6,6 @@ pub(crate) mod keeper;
 pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod lock_kind;
-mod place;
 mod registration;
 pub(crate) mod session;
+mod ticket;

@@ -1,7 +1,7 @@
 //! The registrations of a [`Session`]: keys that it writes again whenever they are gone.
 //!
-//! Each key has a lock, under which it is written, so that a restoration never brings back an older value. Whoever holds that
-//! runs in the background, since a caller may stop polling.
+//! A mutex for each key orders its writes, so that a restoration never brings back an older value. Only background tasks hold
+//! it, since a caller may stop polling.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -53,7 +53,7 @@ impl Registrations {
         Ok(Arc::clone(slots.entry(key.clone()).or_default()))
     }
 
-    /// Removes a slot if it is empty, and nobody is about to fill it.
+    /// Removes a slot if it is empty, and no task is about to fill it.
     fn tidy(&self, key: &Bytes) {
         let is_unused = |slot: &Arc<Slot>| {
             Arc::strong_count(slot) == 1 && slot.try_lock().is_ok_and(|slot| slot.is_none())
@@ -91,7 +91,7 @@ impl Session {
     /// ```
     ///
     /// # Errors
-    /// Any write error; [`Closed`](ErrorKind::Closed). It is safe to repeat.
+    /// Any write error; [`Closed`](ErrorKind::Closed). It is idempotent.
     pub async fn unregister(&self, key: impl IntoBytes) -> Result<()> {
         self.set(key.into_bytes(), None).await
     }
@@ -117,7 +117,7 @@ impl Shared {
         let (client, mut registration) = (self.client.start_call(), slot.lock().await);
         let (lease, written) = loop {
             let lease = self.live_lease(&client).await?;
-            // Asking for the previous value shows now, rather than after a loss, whether the key may be read.
+            // Requesting the previous value shows now, rather than after a loss, whether the key may be read.
             match client.put(key, &value).lease(&lease).previous().await {
                 Err(error) if error.kind() == ErrorKind::LeaseNotFound => lease.abandon(),
                 Err(error) if error.effect() == Effect::None => return Err(error),

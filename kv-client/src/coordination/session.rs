@@ -23,7 +23,7 @@ use crate::coordination::registration::Registrations;
 use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::net::background::Resident;
 
-/// The pause after an error that passes by itself.
+/// The pause after a transient error.
 const RETRY: Duration = Duration::from_millis(100);
 
 /// The presence of a program in the cluster: its registrations and locks, on one lease. Created by [`Client::session`].
@@ -65,7 +65,7 @@ pub enum SessionEvent {
 #[derive(Debug)]
 struct Owner {
     shared: Arc<Shared>,
-    turns: Mutex<HashMap<(LeaseId, Bytes), Weak<Semaphore>>>,
+    semaphores: Mutex<HashMap<(LeaseId, Bytes), Weak<Semaphore>>>,
     _task: Arc<Resident>,
 }
 
@@ -108,7 +108,7 @@ impl Client {
         let shared = Arc::new(Shared { client, registrations, ttl, state });
         let kept = Arc::clone(&shared);
         let _task = self.background().keep_running(move || Box::pin(Arc::clone(&kept).keep()));
-        Ok(Session(Arc::new(Owner { shared, turns: Mutex::default(), _task })))
+        Ok(Session(Arc::new(Owner { shared, semaphores: Mutex::default(), _task })))
     }
 }
 
@@ -176,21 +176,21 @@ impl Session {
         self.shared().live_lease(self.client()).await
     }
 
-    /// Returns the right of one task at a time to have a key with this lease in the queue of a lock.
-    pub(super) fn turns(&self, lease: &Lease, name: &Bytes) -> Arc<Semaphore> {
+    /// Returns the semaphore that lets one task at a time join the queue of a lock with this lease.
+    pub(super) fn semaphore(&self, lease: &Lease, name: &Bytes) -> Arc<Semaphore> {
         let key = (lease.id(), name.clone());
-        let mut turns = self.0.turns.lock();
-        if let Some(turn) = turns.get(&key).and_then(Weak::upgrade) {
-            return turn;
+        let mut semaphores = self.0.semaphores.lock();
+        if let Some(semaphore) = semaphores.get(&key).and_then(Weak::upgrade) {
+            return semaphore;
         }
-        if turns.len() == turns.capacity() {
-            turns.retain(|_key, turn| turn.strong_count() > 0);
-            let len = turns.len();
-            turns.reserve(len);
+        if semaphores.len() == semaphores.capacity() {
+            semaphores.retain(|_key, semaphore| semaphore.strong_count() > 0);
+            let len = semaphores.len();
+            semaphores.reserve(len);
         }
-        let turn = Arc::new(Semaphore::new(1));
-        turns.insert(key, Arc::downgrade(&turn));
-        turn
+        let semaphore = Arc::new(Semaphore::new(1));
+        semaphores.insert(key, Arc::downgrade(&semaphore));
+        semaphore
     }
 }
 
@@ -237,7 +237,7 @@ impl Shared {
         }
     }
 
-    /// Waits before a request that has failed is repeated.
+    /// Waits before a failed request is retried.
     pub(super) async fn pause_after(&self, error: &Error) {
         let pause = if error.is_transient() { RETRY } else { self.ttl / RENEWED_AFTER };
         sleep(kv_runtime::jittered(pause)).await;

@@ -122,7 +122,7 @@ impl<K: Key, V: 'static> Keyspace<K, V> {
         found.map(|found| self.decode(&found)).transpose()
     }
 
-    /// Stores a value in place of whatever the key holds. Returns the revision. To change a part of a value, use
+    /// Stores a value, replacing any existing one. Returns the revision. To change a part of a value, use
     /// [`update`](Self::update), which loses neither a concurrent write nor a field of a newer program. [Example](Self)
     ///
     /// # Errors

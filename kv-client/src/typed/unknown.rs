@@ -2,7 +2,7 @@
 //!
 //! It is a three-way merge of the *stored* text, the *known* text that the type makes of it, and the *new* text. Whatever differs
 //! between the first two has escaped the type: a field that it ignores, or a value that it rounds or maps to a catch-all variant.
-//! Those differences are applied to the new text.
+//! The merge applies these differences to the new text.
 //!
 //! Some differences are not unknown, such as the old name of a field with an alias, and would change what the new text means. So
 //! the type must decode the result as it decodes the new text, and the differences that prevent this are left out.
@@ -51,7 +51,7 @@ pub(super) fn carry_over(
         let mut merge = Merge { kept, orphans: orphans.clone(), ..Merge::default() };
         let json = merge.value(stored, &known, &new, &Difference::default())?;
         match merge.orphans.in_doubt() {
-            Some(unknown) => Err(homeless(unknown)),
+            Some(unknown) => Err(ambiguous(unknown)),
             None => Ok((json, merge.seen, merge.dropped)),
         }
     };
@@ -80,13 +80,13 @@ pub(super) fn carry_over(
     if differences.difference(&kept).any(|it| it.is_value && it.is_in_list)
         && let Some(unknown) = kept.iter().find(|it| !it.is_value && it.is_in_list)
     {
-        return Err(homeless(&unknown.field));
+        return Err(ambiguous(&unknown.field));
     }
     // Within a field that the type has read under another name, it may have ignored others.
     let (merged, _differences, dropped) = merge(Some(&kept))?;
     let ignored = surplus_names(stored, &known);
     match dropped.into_iter().flat_map(names).find(|name| ignored.contains(name)) {
-        Some(unknown) => Err(homeless(&unknown)),
+        Some(unknown) => Err(ambiguous(&unknown)),
         None => Ok(merged),
     }
 }
@@ -201,7 +201,7 @@ impl<'json> Merge<'_, 'json> {
         for at in (0..known.len()).filter(|at| !remaining.contains(at)) {
             // It may have been changed into an item that has appeared.
             if has_added && let Some(unknown) = surplus_names(stored[at], known[at]).first() {
-                return Err(homeless(unknown));
+                return Err(ambiguous(unknown));
             }
             self.removed.push((stored[at], known[at]));
         }
@@ -290,6 +290,6 @@ fn canonical(value: Value) -> Value {
     }
 }
 
-fn homeless(field: &str) -> CodecError {
+fn ambiguous(field: &str) -> CodecError {
     format!("the stored value has a field {field:?} that this program does not know, and cannot place in the new value").into()
 }

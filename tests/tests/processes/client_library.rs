@@ -4,7 +4,9 @@ use std::{fs, time::Duration};
 
 use futures::StreamExt as _;
 use kv_client::{
-    Client, ClientBuilder, Credentials, ErrorKind, WatchEvent, admin::Permission, all, prefix,
+    Client, ClientBuilder, Credentials, ErrorKind, WatchEvent,
+    admin::Permission,
+    all, prefix,
     typed::{Cache, Snapshot},
 };
 use tests::{

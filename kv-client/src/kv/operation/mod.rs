@@ -45,7 +45,7 @@ pub enum Conditional<T = Written, Current = Option<KeyValue>> {
     Refused {
         /// The revision of the store when the condition was checked.
         revision: Revision,
-        /// What the store has instead: the key, if it exists; the results of a transaction's
+        /// The current state: the key, if it exists; the results of a transaction's
         /// [`otherwise`](crate::transaction::Txn::otherwise); or the holder of a lock.
         current: Current,
     },
@@ -53,7 +53,7 @@ pub enum Conditional<T = Written, Current = Option<KeyValue>> {
 
 impl<T, Current> Conditional<T, Current> {
     /// Returns whether the condition held, so that the write was applied. An attempt to take a lock lacks this method, since
-    /// the guard would be dropped, and the lock released, before the program acts on the answer.
+    /// the guard would be dropped, and the lock released, before the program acts on the result.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {

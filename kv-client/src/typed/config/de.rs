@@ -13,7 +13,7 @@ use serde::de::{
     SeqAccess, Unexpected, VariantAccess, Visitor,
 };
 
-use super::guess::{Lessons, Offer, Shape, TypeName, offer};
+use super::guess::{Hints, Offer, Shape, TypeName, offer};
 use super::text::{Absent, Problem, Text};
 use super::tree::{Form, Guess, Members, Node};
 
@@ -23,10 +23,10 @@ const STALE: &str = "`kvctl apply --prune` deletes the keys of an earlier file";
 pub(super) fn from_keys<T: DeserializeOwned>(
     values: &BTreeMap<Bytes, Bytes>,
 ) -> Result<T, Problem> {
-    let (root, lessons) = (Node::of(values), Lessons::default());
+    let (root, hints) = (Node::of(values), Hints::default());
     loop {
-        let result = Reader { node: &root, lessons: &lessons, entry_of: None }.read(PhantomData);
-        if !lessons.has_news.take() {
+        let result = Reader { node: &root, hints: &hints, entry_of: None }.read(PhantomData);
+        if !hints.has_grown.take() {
             return result;
         }
     }
@@ -36,7 +36,7 @@ pub(super) fn from_keys<T: DeserializeOwned>(
 #[derive(Clone, Copy)]
 struct Reader<'de> {
     node: &'de Node,
-    lessons: &'de Lessons,
+    hints: &'de Hints,
     /// The map of which it is a value, unless it is a field or an item.
     entry_of: Option<TypeName>,
 }
@@ -47,15 +47,15 @@ impl<'de> Reader<'de> {
     }
 
     fn explain(self, problem: Problem) -> Problem {
-        self.lessons.explain(self.node, problem)
+        self.hints.explain(self.node, problem)
     }
 
     const fn of(self, node: &'de Node) -> Self {
-        Self { node, lessons: self.lessons, entry_of: None }
+        Self { node, hints: self.hints, entry_of: None }
     }
 
     fn expect(self, shape: Shape) {
-        self.entry_of.inspect(|map| self.lessons.expect(map, self.node, shape));
+        self.entry_of.inspect(|map| self.hints.expect(map, self.node, shape));
     }
 
     fn is_null(self) -> bool {
@@ -116,7 +116,7 @@ impl<'de> Reader<'de> {
             return Err(Problem::invalid_type(Unexpected::Seq, &visitor));
         }
         let mut nodes = Vec::new();
-        match map.and_then(|map| self.lessons.shape(map)) {
+        match map.and_then(|map| self.hints.shape(map)) {
             Some(shape) => members.by_name.values().for_each(|it| shape.collect(it, &mut nodes)),
             None => nodes.extend(members.by_name.values()),
         }
@@ -145,7 +145,7 @@ impl<'de> Deserializer<'de> for Reader<'de> {
 
     fn deserialize_any<V: Visitor<'de>>(self, mut visitor: V) -> Result<V::Value, Problem> {
         let node = self.node;
-        node.guess.update(|guess| if guess == Guess::Unasked { Guess::First } else { guess });
+        node.guess.update(|guess| if guess == Guess::Unused { Guess::First } else { guess });
         match offer(node) {
             Some(offer) => match offer.visit(visitor) {
                 Ok(visited) => return visited,
@@ -185,7 +185,7 @@ impl<'de> Deserializer<'de> for Reader<'de> {
         let may_be_null = self.node.is_leaf() && matches!(self.node.text(), Some("" | "null"));
         visitor.visit_some(self).inspect_err(|_refused| {
             if may_be_null {
-                self.lessons.guess(self.node, Guess::Parsed);
+                self.hints.guess(self.node, Guess::Parsed);
             }
         })
     }
@@ -249,11 +249,11 @@ impl<'de> Deserializer<'de> for Reader<'de> {
         visitor: V,
     ) -> Result<V::Value, Problem> {
         self.expect(Shape::Struct(fields));
-        // What one value of a struct has shown holds for all, which saves a pass for each.
+        // The hints from one value of a struct apply to all, which saves a pass for each.
         let of = (type_name::<V>(), fields);
-        self.visit_members(self.lessons.required(of), None, visitor).inspect_err(|problem| {
+        self.visit_members(self.hints.required(of), None, visitor).inspect_err(|problem| {
             if let Problem::Missing(field) = problem {
-                self.lessons.require(of, field);
+                self.hints.require(of, field);
             }
         })
     }
@@ -330,7 +330,7 @@ impl<'de> MapAccess<'de> for Entries<'de> {
             Some(Ok(value)) => value.read(seed),
             Some(Err(field)) => {
                 let is_buffered =
-                    self.map.is_some() || self.parent.node.guess.get() != Guess::Unasked;
+                    self.map.is_some() || self.parent.node.guess.get() != Guess::Unused;
                 seed.deserialize(Absent { field, is_buffered })
             }
             None => Err(Problem::custom("the type has asked for a value before its name")),

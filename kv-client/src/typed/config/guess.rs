@@ -1,14 +1,14 @@
-//! Finds out what the keys cannot show, from the way in which the type refuses them.
+//! Infers the structure that the keys lack from the errors of the type that is deserialized.
 //!
-//! Keys hold only text, so the type decides what that means. In three cases serde asks too late, and the type then gets another
-//! pass with what this module has learned:
+//! Keys hold only text, so the type decides what that means. In three cases serde reveals the type too late, and the type then gets another
+//! pass with hints:
 //!
 //! * A flattened struct and a tagged or untagged enum buffer their input before they know its types. A value is first offered
 //!   as what it looks like, and then in the other way.
 //! * An empty list has no key, so a required field without one is offered as that.
 //! * A name in a map may contain slashes. The type of the map's values shows where such a name ends.
 //!
-//! Invariant: nothing that was learned is forgotten, and a guess changes at most twice, so the passes end.
+//! Invariant: no hint is removed, and a guess changes at most twice, so the passes end.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,11 +24,11 @@ pub(super) type TypeName = &'static str;
 /// A struct, or a variant of an enum. The visitors of all variants have the same name.
 pub(super) type StructName = (TypeName, &'static [&'static str]);
 
-/// What the passes so far have shown about the type.
+/// The facts about the type that the passes so far have collected.
 #[derive(Default)]
-pub(super) struct Lessons {
-    /// Whether this pass has shown more.
-    pub(super) has_news: Cell<bool>,
+pub(super) struct Hints {
+    /// Whether this pass has added a hint.
+    pub(super) has_grown: Cell<bool>,
     /// The required fields of each struct that have lacked a key.
     required: RefCell<BTreeMap<StructName, BTreeSet<&'static str>>>,
     /// The values of each map that has a name with a slash.
@@ -73,15 +73,15 @@ impl Shape {
     }
 }
 
-impl Lessons {
+impl Hints {
     pub(super) fn shape(&self, map: TypeName) -> Option<Shape> {
         self.shapes.borrow().get(map).copied()
     }
 
-    /// Notes that `node` is read as a value of `map` with this shape.
+    /// Records that `node` is read as a value of `map` with this shape.
     pub(super) fn expect(&self, map: TypeName, node: &Node, shape: Shape) {
         if shape.continues(node) && self.shapes.borrow_mut().insert(map, shape).is_none() {
-            self.has_news.set(true);
+            self.has_grown.set(true);
         }
     }
 
@@ -91,16 +91,16 @@ impl Lessons {
 
     pub(super) fn require(&self, of: StructName, field: &'static str) {
         if self.required.borrow_mut().entry(of).or_default().insert(field) {
-            self.has_news.set(true);
+            self.has_grown.set(true);
         }
     }
 
     pub(super) fn guess(&self, node: &Node, guess: Guess) {
         node.guess.set(guess);
-        self.has_news.set(true);
+        self.has_grown.set(true);
     }
 
-    /// Learns from a problem that has come up while `node` was read, and gives it its place.
+    /// Derives hints from a problem that occurred while `node` was read, and adds its location.
     pub(super) fn explain(&self, node: &Node, problem: Problem) -> Problem {
         let at = |node: &Node, problem: &Problem| Problem::At {
             path: node.path.clone(),
@@ -112,14 +112,14 @@ impl Lessons {
             Problem::Missing(field) => {
                 if !node.absent.borrow().contains(field) {
                     node.absent.borrow_mut().push(field);
-                    self.has_news.set(true);
+                    self.has_grown.set(true);
                 }
                 missing(node, field)
             }
             Problem::Refused { found, is_wrong_kind, .. } => {
                 let mut suspects = node.descendants();
                 suspects.retain(|it| {
-                    it.guess.get() != Guess::Unasked
+                    it.guess.get() != Guess::Unused
                         && offer(it).is_some_and(|it| it.found() == *found)
                 });
                 for suspect in suspects.iter().filter(|_| *is_wrong_kind) {
@@ -132,8 +132,8 @@ impl Lessons {
                 }
             }
             Problem::Other(_) => {
-                // An untagged enum does not say what it has refused.
-                if node.guess.get() != Guess::Unasked {
+                // An untagged enum does not report which value it has refused.
+                if node.guess.get() != Guess::Unused {
                     let is_scalar = |it: &&Node| {
                         !matches!(offer(it), None | Some(Offer::Text(_) | Offer::Members { .. }))
                     };
@@ -221,16 +221,16 @@ pub(super) fn offer(node: &Node) -> Option<Offer<'_>> {
         Offer::Float(number) => number.is_finite() && format!("{number:?}") == text,
     };
     let parsed = match node.guess.get() {
-        Guess::Unasked | Guess::First if node.form != Form::Quoted => {
+        Guess::Unused | Guess::First if node.form != Form::Quoted => {
             parsed(node).filter(is_lossless)
         }
-        Guess::Unasked | Guess::First | Guess::Text => None,
+        Guess::Unused | Guess::First | Guess::Text => None,
         Guess::Parsed => parsed(node),
     };
     Some(parsed.unwrap_or(Offer::Text(text)))
 }
 
-/// Returns what a value can be other than text.
+/// Parses a value as anything other than text.
 fn parsed(node: &Node) -> Option<Offer<'static>> {
     let text = node.text()?.trim();
     let members = || Some(Offer::Members { is_list: node.json()?.is_list? });

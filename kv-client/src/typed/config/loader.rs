@@ -221,7 +221,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> LoadConfig<T> {
     ) -> Error {
         let prefix = self.client.full_key(&self.prefix);
         let shown = |key: &[u8]| printable(&String::from_utf8_lossy(&[&prefix, key].concat()));
-        let (place, reason, key) = match why {
+        let (location, reason, key) = match why {
             Rejection::Empty => {
                 let message =
                     format!("there are no keys under {} at revision {revision}", shown(b""));
@@ -252,16 +252,16 @@ impl<T: DeserializeOwned + Send + Sync + 'static> LoadConfig<T> {
                 let mut names =
                     Vec::from_iter(suspects.iter().take(SUSPECTS_SHOWN).map(|it| shown(it)));
                 names.extend((suspects.len() > SUSPECTS_SHOWN).then(|| "…".to_owned()));
-                let place = if names.is_empty() { shown(b"") } else { names.join(", ") };
+                let location = if names.is_empty() { shown(b"") } else { names.join(", ") };
                 (
-                    place,
+                    location,
                     reason,
                     suspects.first().filter(|_| suspects.len() == 1).map(|it| (*it).clone()),
                 )
             }
         };
         let message = format!(
-            "invalid configuration at revision {revision}: {place}: {}",
+            "invalid configuration at revision {revision}: {location}: {}",
             printable(&reason)
         );
         let error =

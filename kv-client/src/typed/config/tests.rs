@@ -13,14 +13,14 @@ use serde_json::{Value, json};
 use super::de::from_keys;
 use super::text::Problem;
 
-/// Reads keys that are given as `key=value`, separated by semicolons. An error is shown with its place.
+/// Reads keys that are given as `key=value`, separated by semicolons. An error is shown with its location.
 fn read<T: DeserializeOwned>(keys: &str) -> Result<T, String> {
     let pairs = keys.split(';').filter_map(|pair| pair.split_once('='));
     let values = pairs.map(|(key, value)| (Bytes::from(key.to_owned()), value.to_owned().into()));
     from_keys(&values.collect()).map_err(|problem| match problem {
         Problem::At { path, reason, .. } => format!("{path}: {reason}"),
         Problem::Missing(_) | Problem::Refused { .. } | Problem::Other(_) => {
-            panic!("{problem} has no place")
+            panic!("{problem} has no location")
         }
     })
 }

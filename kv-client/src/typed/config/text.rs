@@ -1,4 +1,4 @@
-//! [`Text`]: deserializes a name or a value as the scalar that the type asks for, and the [`Problem`]s of deserializing.
+//! [`Text`]: deserializes a name or a value as the scalar that the type requests, and the [`Problem`]s of deserializing.
 
 use std::cell::Cell;
 use std::fmt::{self, Display};
@@ -20,7 +20,7 @@ pub(super) enum Problem {
         expected: String,
     },
     Other(String),
-    /// Any of the others, once its place is known.
+    /// Any of the others, once its location is known.
     At {
         path: String,
         key_len: usize,
@@ -171,7 +171,7 @@ impl<'de> Deserializer<'de> for Text<'_, 'de> {
 /// The value of a required field that has no key. An empty list has none, and with that layout, nor does an empty map.
 pub(super) struct Absent {
     pub(super) field: &'static str,
-    /// Whether the type buffers its input, and so cannot say what it wants.
+    /// Whether the type buffers its input, and so requests no particular kind.
     pub(super) is_buffered: bool,
 }
 

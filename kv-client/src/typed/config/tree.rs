@@ -37,17 +37,17 @@ pub(super) enum Form {
     Literal,
 }
 
-/// What a value is taken for where the type does not say.
+/// The assumed kind of a value, for a type that accepts any.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Guess {
-    /// No such type has asked.
+    /// No such type has read it.
     #[default]
-    Unasked,
-    /// Whatever it looks like, as long as that loses nothing.
+    Unused,
+    /// The kind that it resembles, if the conversion is lossless.
     First,
     /// Text, since the type has refused the first guess.
     Text,
-    /// Whatever it can be parsed as, since the type has refused text.
+    /// Any kind that it parses as, since the type has refused text.
     Parsed,
 }
 

@@ -1,6 +1,6 @@
-//! [`Place`]: the key of a client in the queue of a lock, from before it is written until it is gone.
+//! [`Ticket`]: the key of a client in the queue of a lock, from before it is written until it is gone.
 //!
-//! With a lease of its own, a client leaves by revoking that, which also defeats a write that is still under way. The lease of a
+//! With a lease of its own, a client leaves by revoking that, which also defeats a write that is still in flight. The lease of a
 //! session lives on, so there the client deletes its key, and must first know whether it was written. If it cannot find out, or
 //! may not delete it, it gives up the session's lease rather than block the lock.
 
@@ -25,7 +25,7 @@ use crate::kv::transaction::{Outcome, delete, get, key, put};
 
 /// An [`Entry`] that leaves the queue when it is dropped.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct Ticket {
     entry: Entry,
     has_left: bool,
 }
@@ -41,12 +41,16 @@ pub(super) struct Entry {
     pub(super) fence: Revision,
     /// Whether the key may have been written, or may still be, although the fence is zero.
     is_in_doubt: bool,
-    /// All tasks of a session would have the same key, so they take turns. This one's lasts until the key is gone.
-    pub(super) turn: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
+    /// All tasks of a session would have the same key, so only the one with this permit may write it. It is held until the key is gone.
+    pub(super) permit: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
 }
 
-impl Place {
-    pub(super) fn new(lock: &Lock, lease: Arc<Lease>, turn: Option<OwnedSemaphorePermit>) -> Self {
+impl Ticket {
+    pub(super) fn new(
+        lock: &Lock,
+        lease: Arc<Lease>,
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> Self {
         let entry = Entry {
             lock: lock.clone(),
             key: lock.queue().entry(lease.id()),
@@ -54,7 +58,7 @@ impl Place {
             twin: None,
             fence: Revision::ZERO,
             is_in_doubt: false,
-            turn: Arc::new(turn.into()),
+            permit: Arc::new(permit.into()),
         };
         Self { entry, has_left: false }
     }
@@ -103,7 +107,7 @@ impl Place {
     }
 }
 
-impl Deref for Place {
+impl Deref for Ticket {
     type Target = Entry;
 
     fn deref(&self) -> &Entry {
@@ -111,7 +115,7 @@ impl Deref for Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for Ticket {
     fn drop(&mut self) {
         if self.has_left {
             return;
@@ -144,7 +148,7 @@ impl Entry {
         }
         self.is_in_doubt = true;
         let mut created = self.create().await;
-        // The job that needs the lock may be the one that makes room there.
+        // The job that needs the lock may be the one that frees capacity there.
         if created.as_ref().is_err_and(|error| error.kind() == ErrorKind::LimitExceeded)
             && self.twin.take().is_some()
         {
@@ -192,7 +196,7 @@ impl Entry {
     /// Waits until this entry is the first. Outages are tolerated until the lease is lost.
     pub(super) async fn wait(&self, mut on_wait: impl FnMut(&[KeyValue])) -> Result<()> {
         let Lock { client, name, kind, .. } = &self.lock;
-        let turn = async {
+        let first = async {
             loop {
                 let ahead = retry_transient(|| self.read_ahead()).await?;
                 let ahead = ahead.ok_or_else(|| self.displaced())?;
@@ -208,7 +212,7 @@ impl Entry {
         kv_runtime::select! {
             biased;
             () = self.lease.lost() => Err(self.displaced()),
-            turn = turn => turn,
+            first = first => first,
         }
     }
 
@@ -240,7 +244,7 @@ impl Entry {
             return closed;
         }
         let name = self.lock.client.full_key(&self.lock.name);
-        let message = format!("lost the place in the queue of lock {}", name.escape_ascii());
+        let message = format!("no longer in the queue of lock {}", name.escape_ascii());
         let hint = "acquire the lock again; a longer TTL outlasts longer outages";
         Error::new(ErrorKind::LockLost, Effect::None, message, hint).retryable(true)
     }
