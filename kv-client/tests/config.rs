@@ -69,6 +69,25 @@ fn good_revision_just_before_a_bad_one_is_the_value() {
 }
 
 #[test]
+fn good_revision_before_more_bad_ones_than_a_batch_is_the_value() {
+    run(async |kv| {
+        apply(&kv, "1", "5").await?;
+        let mut pool = load(&kv).await?;
+        let good = apply(&kv, "2", "5");
+        let bad = (0..600).map(|key| {
+            kv.put_many([("app/pool/max".into(), "0"), (format!("app/pool/x{key:03}"), "")])
+        });
+        let (good, _bad) = tokio::try_join!(good, try_join_all(bad))?;
+        let last = format!("at revision {}: ", kv.revision().await?);
+        while !pool.rejected().await?.to_string().contains(&last) {}
+        assert_eq!((pool.get().min, pool.revision()), (2, good));
+        let suspects = "app/pool/max, app/pool/x000, app/pool/x001, …: min exceeds max";
+        assert!(pool.error().is_some_and(|error| error.to_string().ends_with(suspects)));
+        Ok(())
+    });
+}
+
+#[test]
 fn program_that_starts_on_a_bad_revision_gets_the_last_good_one_from_the_history() {
     run(async |kv| {
         kv.cluster().compact(apply(&kv, "1", "5").await?).await?;

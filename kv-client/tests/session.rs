@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, poll};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future::try_join_all, poll};
 use kv_client::{Client, Conditional, ErrorKind, Result, SessionEvent, all, prefix};
 use kv_testbed::{Links, run, run_on, until};
 use kv_types::{Limit, LimitChange, Resource, Subject};
@@ -328,6 +328,24 @@ fn close_revokes_a_lease_that_only_the_client_has_lost() {
         assert_eq!(queued(&kv).await, 1);
         kv.close().await?;
         assert_eq!(queued(&kv).await, 0);
+        Ok(())
+    });
+}
+
+#[test]
+fn more_registrations_and_leases_than_fit_in_flight_are_restored_and_revoked() {
+    run(async |kv| {
+        let session = kv.session(TTL).await?;
+        try_join_all((0..1_100).map(|key| session.register(format!("web/{key}"), ""))).await?;
+        let mut events = session.events().skip(1);
+        kv.revoke_lease(session.lease()).await?;
+        assert_eq!(events.next().await, Some(SessionEvent::Restored));
+        assert_eq!(kv.count(all()).await?.count, 1_100);
+
+        let _leases =
+            try_join_all((0..1_100).map(|_| kv.lease(TTL).keep_alive().into_future())).await?;
+        kv.close().await?;
+        assert_eq!((kv.count(all()).await?.count, kv.leases().await?.len()), (0, 0));
         Ok(())
     });
 }

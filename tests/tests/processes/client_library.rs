@@ -1,10 +1,10 @@
 //! An application's view of a secured cluster: settings from variables, a scope, a cache and fenced deletes, together.
 
-use std::{fs, time::Duration};
+use std::{collections::BTreeMap, fs, time::Duration};
 
 use futures::StreamExt as _;
 use kv_client::{
-    Client, ClientBuilder, Credentials, ErrorKind, WatchEvent,
+    Client, ClientBuilder, Credentials, ErrorKind, LockGuard, Session, SessionEvent, WatchEvent,
     admin::Permission,
     all, prefix,
     typed::{Cache, Snapshot},
@@ -13,6 +13,7 @@ use tests::{
     cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     process::run,
     programs,
+    releases::V0_7_0,
 };
 use tokio::time::timeout;
 
@@ -99,6 +100,71 @@ async fn scoped_cache_survives_a_new_leader_compaction_and_lost_permissions() {
     assert_eq!(next_values(&mut cache).await, [0; 0]);
     guard.release().await.unwrap();
     assert_eq!(root.count(all()).await.unwrap().count, 1, "only the key outside the scope remains");
+}
+
+/// Follows a configuration, and leads an election with a registration, before and after the loss of its lease.
+async fn serve(app: &Client, unscoped: &Client) -> (Session, LockGuard) {
+    app.put("limits/api", "1").await.unwrap();
+    let mut limits = app.config::<BTreeMap<String, u32>>("limits/").await.unwrap();
+    app.put("limits/api", "2").await.unwrap();
+    assert_eq!(timeout(WAIT_LIMIT, limits.changed()).await.unwrap().unwrap()["api"], 2);
+    app.put("limits/api", "two").await.unwrap();
+    timeout(WAIT_LIMIT, limits.rejected()).await.unwrap().unwrap();
+    let started_later = app.config::<BTreeMap<String, u32>>("limits/").await.unwrap();
+    assert_eq!(started_later.get(), limits.get());
+
+    let ports = app.keyspace::<(String, u8), u16>("ports/");
+    let (mut changes, cache) = (ports.watch().await.unwrap(), ports.cache().await.unwrap());
+    let session = app.session(Duration::from_secs(600)).await.unwrap();
+    ports.register(&session, ("web", 7), &80).await.unwrap();
+    assert!(timeout(WAIT_LIMIT, changes.next()).await.unwrap().unwrap().is_ok());
+    let former = session.lock("leader").acquire().await.unwrap();
+    let mut events = session.events().skip(1);
+    unscoped.revoke_lease(session.lease()).await.unwrap();
+    timeout(WAIT_LIMIT, former.lost()).await.unwrap();
+    assert_eq!(timeout(WAIT_LIMIT, events.next()).await.unwrap(), Some(SessionEvent::Restored));
+    assert_eq!(cache.sync().await.unwrap().get(("web", 7)).unwrap().unwrap().value, 80);
+
+    let leader = session.lock("leader").acquire().await.unwrap();
+    leader.publish("web-7").await.unwrap();
+    assert_eq!(app.lock("leader").holder().await.unwrap().unwrap().value, "web-7");
+    (session, leader)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn service_needs_only_its_prefix_and_stops_in_a_full_store() {
+    let secured = Secured::start(1).await;
+    let (endpoint, ca) = (format!("https://{}", secured.endpoint()), secured.certs.join("ca.pem"));
+    let tls = [("KVCTL_ENDPOINTS", &*endpoint), ("KVCTL_TLS_CA", ca.to_str().unwrap())];
+    let builder = ClientBuilder::from_vars(tls).unwrap().timeout(WAIT_LIMIT);
+    let ci = builder.credentials(Credentials::password("ci", "ci")).connect().await.unwrap();
+    let app = ci.scoped("app/");
+    assert_eq!(ci.config::<()>("web/").await.unwrap_err().kind(), ErrorKind::Denied);
+    let (session, leader) = serve(&app, &ci).await;
+
+    let mut registered = 0;
+    let refusal = loop {
+        match session.register(format!("large/{registered}"), vec![0; 100 << 10]).await {
+            Ok(()) => registered += 1,
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(refusal.kind(), ErrorKind::NoSpace);
+    assert!(!leader.is_lost());
+    leader.release().await.unwrap();
+    assert!(app.lock("leader").holder().await.unwrap().is_none());
+    app.close().await.unwrap();
+    assert_eq!(app.count(all()).await.unwrap().count, 1, "only the configuration remains");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs earlier releases"]
+async fn service_works_with_the_nodes_of_0_7_0() {
+    let cluster = Cluster::started(V0_7_0.programs(&programs!()), 3).await;
+    let app = cluster.client().await.with_timeout(WAIT_LIMIT);
+    let _running = serve(&app, &app).await;
+    app.close().await.unwrap();
+    assert_eq!(app.count(all()).await.unwrap().count, 1, "only the configuration remains");
 }
 
 #[tokio::test(flavor = "multi_thread")]
